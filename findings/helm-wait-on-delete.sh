@@ -54,7 +54,9 @@ spec:
     spec: {tolerations: [{operator: Exists}], containers: [{name: c, image: "devices:{{ .Values.tag }}"}]}
 YAML
 helm install devices ./chart --set tag=1 >/dev/null
-ready() { kubectl patch "$(kubectl get pods -o name)" --subresource=status -p '{"status":{"conditions":[{"type":"Ready","status":"True"}]}}'; }
+ready() {
+  kubectl patch "$(kubectl get pods -o name)" --subresource=status -p '{"status":{"conditions":[{"type":"Ready","status":"True"}]}}'
+}
 retry ready
 upgrade() { helm upgrade devices ./chart --timeout 15s "$@" 2>&1 | grep -E '^(STATUS|Error)' || true; }
 same=$(upgrade --set tag=1 --wait) legacy=$(upgrade --set tag=2 --wait=legacy) default=$(upgrade --set tag=3 --wait)

@@ -36,7 +36,7 @@ impl From<serde_cbor_2::Error> for CodecError {
 /// [`CodecError::Malformed`] if the value cannot be represented (no such value exists today).
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = vec![FORMAT];
-    // Without `legacy_enums`, a variant with one unnamed field would be written by name.
+    // Without `legacy_enums`, a variant with unnamed fields would be written by name.
     value
         .serialize(&mut serde_cbor_2::Serializer::new(&mut bytes).packed_format().legacy_enums())?;
     Ok(bytes)

@@ -30,7 +30,7 @@ impl ControlService {
             .until(volume, |record| record.is_none_or(|it| it.reverting_to() != Some(to)))
             .await?;
         if let Err(error) = catalog::sync_pools_of(&self.0, volume).await {
-            tracing::warn!(%undo, %error, "no pool has recorded the snapshot's name yet");
+            tracing::warn!(%undo, %error, "no pool has recorded the end of the revert yet");
         }
         let revert = state.volumes.get(&volume).and_then(|record| record.revert);
         let kept = state

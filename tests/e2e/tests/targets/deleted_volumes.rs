@@ -139,3 +139,24 @@ async fn snapshots_of_a_deleted_volume_outlive_all_their_original_replicas() {
         assert_eq!(ranges(&lab, base, &new, offset).await.unwrap_err().code(), code);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn changed_blocks_of_an_encrypted_volume_need_no_passphrase() {
+    let lab = e2e::lab(1).await.unwrap();
+    let key = lab.layout.dir.join("key").display().to_string();
+    std::fs::write(&key, "a passphrase for this test").unwrap();
+    holdfast(&lab, &["volume", "create", "db", "--size=16Mi", "--repl=1", "--key-file", &key])
+        .unwrap();
+    let attached = holdfast(&lab, &["volume", "attach", "db", "--key-file", &key]).unwrap();
+    let device = attached.split_whitespace().find(|word| word.starts_with("/dev/")).unwrap();
+    let (device, client) = (std::fs::File::create(device).unwrap(), lab.client(1).unwrap());
+    let (volume, mut snapshots) =
+        (client.get_volume_by_name("db").await.unwrap().volume_id, Vec::new());
+    for (name, mib) in [("old", 1), ("new", 5)] {
+        device.write_all_at(&vec![7; 1 << 20], mib * MIB).unwrap();
+        device.sync_all().unwrap();
+        snapshots.push(client.create_snapshot(name, &volume).await.unwrap().snapshot_id);
+    }
+    assert_eq!(ranges(&lab, "", &snapshots[1], 0).await.unwrap(), [(1, 1), (5, 1)]);
+    assert_eq!(ranges(&lab, &snapshots[0], &snapshots[1], 0).await.unwrap(), [(5, 1)]);
+}

@@ -58,6 +58,15 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
+    /// Whether the sender of `response` lacks committed entries that it acknowledged to this leader.
+    fn denies_acknowledged_entries(&self, response: &Message) -> bool {
+        let raft = &self.raw.raft;
+        let matched = raft.prs().get(response.from).map_or(0, |progress| progress.matched);
+        response.reject
+            && response.term == raft.term
+            && response.reject_hint < matched.min(raft.raft_log.committed)
+    }
+
     /// Returns `message` if raft-rs may see it. raft-rs assumes that no log ever goes back in
     /// time, and panics or silently diverges otherwise.
     pub(super) fn screen(&mut self, mut message: Message) -> Result<Option<Message>, DriverError> {
@@ -89,6 +98,11 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             MessageType::MsgAppendResponse
                 if message.term == term && message.index > log.last_index() =>
             {
+                return Ok(None);
+            }
+            // Appends would repair that member's log and so hide that its machine, replicas
+            // included, went back in time. Left alone, it notices at the next heartbeat.
+            MessageType::MsgAppendResponse if self.denies_acknowledged_entries(&message) => {
                 return Ok(None);
             }
             // A heartbeat's commit index is never beyond what this member has acknowledged to

@@ -59,6 +59,17 @@ fn rolled_back_member_does_not_vote_until_it_has_rejoined() {
 }
 
 #[test]
+fn appends_before_the_first_heartbeat_do_not_hide_a_rollback() {
+    let (mut cluster, old) = registered();
+    cluster.kill(2);
+    cluster.must(1, Command::RegisterNode(info(1)));
+    restore(&mut cluster, 2, old);
+    cluster.must(1, Command::RegisterNode(info(3)));
+    cluster.tick(3);
+    assert_eq!(suspended(&cluster, 2), Some(Suspension::RolledBack));
+}
+
+#[test]
 fn log_that_is_older_than_the_pool_is_noticed_without_a_leader() {
     let (mut cluster, old) = registered();
     let applied = cluster.state(2).applied;

@@ -260,7 +260,7 @@ impl<'s> View<'s> {
             return self.remove_surplus(staying).or_else(|| self.relocate(targets));
         }
         // A rebuild needs an engine and a reachable source.
-        self.replicas().find(|r| self.healthy(r))?;
+        targets.sources(self.volume).next()?;
         if let Some(action) = self.pause_or_resume(targets).or_else(|| self.vacate(gone, targets)) {
             return Some(action);
         }

@@ -99,10 +99,7 @@ pub fn snapshot_node(state: &State, volume: &Volume) -> Option<NodeId> {
 }
 
 /// The in-sync replicas of `volume` that are available now.
-pub(crate) fn in_sync<'s>(
-    state: &'s State,
-    volume: &'s Volume,
-) -> impl Iterator<Item = &'s Replica> {
+fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s Replica> {
     let replicas = volume.replicas.values();
     replicas.filter(|r| volume.isr.contains(&r.replica) && usable(state, r))
 }

@@ -7,10 +7,10 @@ mod tests;
 
 use crate::capacity::{self, Pools, Reservations, Shortage};
 use crate::paths::BrokenPaths;
-use crate::snapshot::{in_sync, readable_replicas};
+use crate::snapshot::readable_replicas;
 use core::cell::Cell;
 use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
-use metadata::{Command, Lifecycle, Location, Replica, Snapshot, State, Volume};
+use metadata::{Command, Lifecycle, Location, Replica, ReplicaState, Snapshot, State, Volume};
 use types::{ErrorCode, NodeId, SnapshotId, format_size};
 
 /// What keeps data from being copied to a node.
@@ -108,11 +108,20 @@ impl<'s> Targets<'s> {
         self.reservations.allocated(replica)
     }
 
+    /// The in-sync replicas from which a rebuild can read. A pool on probation ([`crate::reopen`]) is out
+    /// of service, but it is open if its node reports it, and its data are the most urgent to copy.
+    pub(crate) fn sources<'v>(&self, volume: &'v Volume) -> impl Iterator<Item = &'v Replica> {
+        volume.isr.iter().filter_map(|id| volume.replicas.get(id)).filter(|replica| {
+            let is_open = !self.state.is_down(replica.node) && self.allocated(replica).is_some();
+            replica.state == ReplicaState::Ready && (is_open || !self.state.is_unavailable(replica))
+        })
+    }
+
     /// The node that rebuilds the replicas of `volume`: the attached node, or else the node with an
     /// in-sync replica that reaches the most others.
     pub(crate) fn engine_node(&self, volume: &Volume) -> Option<NodeId> {
         let broken = |node: &NodeId| self.broken.iter().filter(|(from, _)| from == node).count();
-        let offline = || in_sync(self.state, volume).map(|replica| replica.node).min_by_key(broken);
+        let offline = || self.sources(volume).map(|replica| replica.node).min_by_key(broken);
         volume.attachment.attached_node().or_else(offline)
     }
 

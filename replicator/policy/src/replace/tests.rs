@@ -98,6 +98,21 @@ fn down_replica_is_replaced_after_the_delay_and_removed_once_the_new_one_is_in_s
 }
 
 #[test]
+fn last_replica_is_copied_from_a_pool_on_probation() {
+    let mut cluster = attached(2);
+    cluster.mark_down(2);
+    cluster.shrink(2);
+    let mut reported = cluster.pools();
+    cluster.done(Command::RegisterNode(info_with(1, |pool| pool.bytes = 0)));
+    let steps = |pools: &_| {
+        plan(&cluster.state, &[location(2)], &Targets::new(&cluster.state, pools, &[].into()))
+    };
+    assert!(matches!(steps(&reported)[..], [Action::Add { to, .. }] if to == location(3)));
+    reported.get_mut(&NodeId(1)).unwrap().clear();
+    assert_eq!(steps(&reported), [], "a closed pool is no source");
+}
+
+#[test]
 fn whichever_is_in_sync_first_is_kept() {
     let mut cluster = attached(2);
     cluster.mark_down(2);

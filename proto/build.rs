@@ -61,5 +61,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .generate_default_stubs(true)
         .file_descriptor_set_path(PathBuf::from(env::var("OUT_DIR")?).join("csi.bin"))
         .compile_protos(&["proto/csi.proto"], &["proto"])?;
+    tonic_prost_build::configure()
+        .build_client(false)
+        .compile_protos(&["proto/registration.proto"], &["proto"])?;
     Ok(())
 }

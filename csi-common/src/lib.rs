@@ -30,8 +30,8 @@ pub use failover_delay::{FAILOVER_DELAY, failover_delay};
 pub use identity::{Identity, PLUGIN_NAME, Readiness};
 pub use inflight::{Guard, InFlight};
 pub use options::Options;
-pub use plugin::{PluginError, serve};
-pub use serve::ServeError;
+pub use plugin::{PluginError, probe, serve};
+pub use serve::{ServeError, Socket, run};
 pub use sync::{CONTEXT_SYNC, SyncWithin};
 
 /// Topology key: the value is a node's name in Holdfast.

@@ -2,8 +2,14 @@
 
 use crate::config::{ConfigError, log_to_stderr};
 use crate::serve::{ServeError, Socket, run};
+use proto::csi::ProbeRequest;
+use proto::csi::identity_client::IdentityClient;
+use std::time::Duration;
 use thiserror::Error;
 use tonic::transport::server::Router;
+
+/// Less than the chart's probe timeout of 5 s.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Declares the settings of a plugin. Each is both a flag and a key of the TOML file (with `_` for
 /// `-`). The generated `or` method takes unset flags from the file.
@@ -37,6 +43,9 @@ pub enum PluginError {
     /// Another service of the plugin failed to start.
     #[error("cannot start")]
     Start(#[source] Box<dyn core::error::Error + Send + Sync>),
+    /// The outcome of a failed [`probe`].
+    #[error("the plugin is not ready: {0}")]
+    NotReady(String),
     /// The async runtime could not be created.
     #[error("tokio runtime")]
     Runtime(#[source] std::io::Error),
@@ -74,4 +83,22 @@ where
     // Do not wait for operations that outlived the grace period.
     runtime.shutdown_background();
     result.map(drop)
+}
+
+/// Checks whether the plugin at `endpoint` (`unix:///path`) is ready: a liveness probe without a port.
+///
+/// # Errors
+/// [`PluginError::NotReady`], also if the plugin does not answer within 4 s.
+pub fn probe(endpoint: &str) -> Result<(), PluginError> {
+    let ask = async {
+        let connected = IdentityClient::connect(endpoint.to_owned()).await;
+        let mut plugin = connected.map_err(|error| format!("{endpoint}: {error}"))?;
+        let answer = plugin.probe(ProbeRequest {}).await.map_err(|it| it.message().to_owned())?;
+        (answer.into_inner().ready == Some(true)).then_some(()).ok_or_else(|| "see its log".into())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let answer = runtime
+        .map_err(PluginError::Runtime)?
+        .block_on(async { tokio::time::timeout(PROBE_TIMEOUT, ask).await });
+    answer.unwrap_or_else(|_| Err("it does not answer".into())).map_err(PluginError::NotReady)
 }

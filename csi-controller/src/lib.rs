@@ -34,5 +34,5 @@ pub use claims::Claims;
 pub use controller::ControllerService;
 pub use groups::GroupService;
 pub use members::follow_members;
-pub use readiness::{LeaderReachable, probe};
+pub use readiness::LeaderReachable;
 pub use snapshot_metadata::MetadataService;

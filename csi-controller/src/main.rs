@@ -139,8 +139,7 @@ fn main() -> anyhow::Result<()> {
     let settings = settings.or(read_config(config.as_deref())?);
     let endpoint = settings.endpoint.context("--endpoint is missing")?;
     if probe {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        return runtime.block_on(csi_controller::probe(&endpoint));
+        return Ok(csi_common::probe(&endpoint)?);
     }
     let replicators = settings.replicators.context("--replicators is missing")?;
     let alpha = settings.alpha.unwrap_or(false);

@@ -22,6 +22,7 @@ mod mounts;
 mod publish;
 mod read_only;
 mod readiness;
+mod registration;
 mod service;
 mod stage;
 mod stale_devices;
@@ -40,4 +41,5 @@ mod tests;
 
 pub use error::Error;
 pub use readiness::NodeReady;
+pub use registration::register;
 pub use service::{NodeIdentity, NodeService};

@@ -32,6 +32,9 @@ struct Arguments {
     /// TOML file with any of the settings below.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Exit with 0 if the plugin at --endpoint is ready, for a liveness probe.
+    #[arg(long)]
+    probe: bool,
     #[command(flatten)]
     settings: Settings,
 }
@@ -56,6 +59,10 @@ csi_common::settings! { Settings {
     /// dead mounts are reported [default: /var/lib/kubelet]
     #[arg(long, value_name = "DIRECTORY")]
     kubelet_dir: PathBuf,
+    /// Register with kubelet through this directory, its plugins_registry. On the host, the endpoint
+    /// must be plugins/csi.holdfast.dev/csi.sock in kubelet's root directory [default: do not register]
+    #[arg(long, value_name = "DIRECTORY")]
+    registration_dir: PathBuf,
     /// Enable the alpha calls of CSI 1.13: NodeGetVolumeHealth and NodeGetStorageHealth [default:
     /// false]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
@@ -66,9 +73,12 @@ csi_common::settings! { Settings {
 } }
 
 fn main() -> anyhow::Result<()> {
-    let Arguments { config, settings } = Arguments::parse();
+    let Arguments { config, probe, settings } = Arguments::parse();
     let settings = settings.or(read_config(config.as_deref())?);
     let endpoint = settings.endpoint.context("--endpoint is missing")?;
+    if probe {
+        return Ok(csi_common::probe(&endpoint)?);
+    }
     let replicator = settings.replicator.context("--replicator is missing")?;
     let name = settings.node_name.context("--node-name is missing")?;
     let node = settings.node_id.context("--node-id is missing")?;
@@ -89,6 +99,9 @@ fn main() -> anyhow::Result<()> {
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
         tracing::info!(replicator, node = identity.name, node_id = node, "starting");
         let ready = NodeReady { client: client.clone(), node: identity.clone() };
+        if let Some(directory) = settings.registration_dir {
+            tokio::spawn(csi_node::register(client.clone(), directory, kubelet_dir.clone()));
+        }
         let service = NodeService::new(client, identity);
         tokio::spawn(service.clone().remove_stale_devices(kubelet_dir.clone()));
         tokio::spawn(service.clone().watch_pods(kubelet_dir));

@@ -370,7 +370,8 @@ metadata:
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  # With maxSurge, the new pod starts beside the old one, and holdfast-handover lets it take the daemons over.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxSurge: 1, maxUnavailable: 0}}
   template:
     metadata:
       labels: {"app.kubernetes.io/component":"node","app.kubernetes.io/name":"holdfast"}
@@ -394,24 +395,26 @@ spec:
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --kubelet-directory, /var/lib/kubelet, --frontend, auto]
+        args: [--pod-directory, /config]
         env: &node
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        - &pod {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         # Needed to open the pool's device.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {"requests":{"cpu":"500m","memory":"256Mi"}}
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast}
         - {name: dev, mountPath: /dev}
+        - &config {name: config, mountPath: /config}
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
         image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
-        command: [/usr/bin/replicator, --config, /var/lib/holdfast/replicator.toml, --frontend, auto, --log, "info"]
+        command: [/usr/bin/holdfast-handover, replicator, "--", /usr/bin/replicator, --config, /config/replicator.toml, --frontend, auto, --log, "info"]
         args:
         - --link-timeout-seconds=2
         - --node-timeout-seconds=3
@@ -427,30 +430,39 @@ spec:
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix:///var/lib/holdfast/control.sock"}
         - {name: HOLDFAST_CREDENTIALS, value: "/var/lib/holdfast/credentials.pem"}
+        - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {"requests":{"cpu":"500m","memory":"256Mi"}}
         # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
-          exec: {command: [/usr/bin/holdfast, --timeout, "4", node, ready]}
+          exec: {command: [/usr/bin/holdfast-handover, --probe, replicator, "--", /usr/bin/holdfast, --timeout, "4", node, ready]}
           periodSeconds: 2
           timeoutSeconds: 5
           failureThreshold: 1000000
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
+        - *config
       - name: csi-node
         image: localhost/holdfast:0.2.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
-        command: [/usr/bin/csi-node, --alpha=true, --config, /var/lib/holdfast/csi-node.toml, --endpoint, unix:///csi/csi.sock, --kubelet-dir, /var/lib/kubelet, --log, "info"]
+        command: [/usr/bin/holdfast-handover, csi-node, "--", /usr/bin/csi-node, --alpha=true, --config, /config/csi-node.toml, --log, "info"]
+        args: [--endpoint, unix:///csi/csi.sock, --kubelet-dir, /var/lib/kubelet, --registration-dir, /registration]
+        env: [*pod]
         # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        startupProbe:
+          exec: {command: [/usr/bin/holdfast-handover, --probe, csi-node, "--", /usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
+          periodSeconds: 2
+          timeoutSeconds: 5
+          failureThreshold: 1000000
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
-          httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
+          exec: {command: [/usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -460,18 +472,8 @@ spec:
         - {name: dev, mountPath: /dev}
         - {name: socket, mountPath: /csi}
         - {name: kubelet, mountPath: /var/lib/kubelet, mountPropagation: Bidirectional}
+        - *config
         - {name: tmp, mountPath: /tmp}
-      - name: registrar
-        image: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.17.0
-        imagePullPolicy: IfNotPresent
-        args:
-        - --csi-address=/csi/csi.sock
-        - --kubelet-registration-path=/var/lib/kubelet/plugins/csi.holdfast.dev/csi.sock
-        # SELinux does not let an ordinary container connect to a privileged container's socket.
-        securityContext: &connects {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
-        resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
-        volumeMounts:
-        - {name: socket, mountPath: /csi}
         - {name: registration, mountPath: /registration}
       - name: certificates
         image: localhost/holdfast:0.2.0
@@ -480,20 +482,10 @@ spec:
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --renew]
         env: *node
         # Runs as root without capabilities, to replace a root-owned file on the host.
-        securityContext: *connects
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
         resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast, mountPropagation: HostToContainer}
-      - name: liveness
-        image: registry.k8s.io/sig-storage/livenessprobe:v2.19.0
-        imagePullPolicy: IfNotPresent
-        # Listens on the host's loopback address, which only kubelet and local processes can reach.
-        args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
-        # Connects to the same socket as the registrar.
-        securityContext: *connects
-        resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
-        volumeMounts:
-        - {name: socket, mountPath: /csi}
       volumes:
       - {name: directory, hostPath: {path: /var/lib/holdfast, type: DirectoryOrCreate}}
       - {name: dev, hostPath: {path: /dev}}
@@ -502,6 +494,8 @@ spec:
       - {name: socket, hostPath: {path: /var/lib/kubelet/plugins/csi.holdfast.dev, type: DirectoryOrCreate}}
       - {name: registration, hostPath: {path: /var/lib/kubelet/plugins_registry}}
       - {name: pools, configMap: {name: holdfast-pools}}
+      # In memory, because the node's disk may be full.
+      - {name: config, emptyDir: {medium: Memory}}
       - {name: tmp, emptyDir: {}}
 
 ---

@@ -74,5 +74,10 @@ pub mod csi {
     tonic::include_proto!("csi.v1");
 }
 
+/// `pluginregistration`: how kubelet discovers a plugin.
+pub mod registration {
+    tonic::include_proto!("pluginregistration");
+}
+
 /// The descriptors of csi.proto (an encoded `FileDescriptorSet`), for the test that checks its field numbers.
 pub const CSI_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/csi.bin"));

@@ -1,5 +1,5 @@
 // The programs of the CSI project that run beside Holdfast, for the images of the lab. Their versions are those of
-// deploy/kubernetes/chart/values.yaml; two have no tag that Go knows, and are named by their commits.
+// deploy/kubernetes/chart/values.yaml.
 module sidecars
 
 go 1.26.0
@@ -60,8 +60,6 @@ require (
 	github.com/kubernetes-csi/external-resizer/v2 v2.3.1 // indirect
 	github.com/kubernetes-csi/external-snapshotter/client/v8 v8.6.0 // indirect
 	github.com/kubernetes-csi/external-snapshotter/v8 v8.7.1 // indirect
-	github.com/kubernetes-csi/livenessprobe v1.1.1-0.20261123145223-11bc0d8e45f8 // indirect
-	github.com/kubernetes-csi/node-driver-registrar v1.3.1-0.20261123145223-94d9281501c9 // indirect
 	github.com/kylelemons/godebug v1.1.0 // indirect
 	github.com/miekg/dns v1.1.73 // indirect
 	github.com/modern-go/concurrent v0.0.0-20180306012644-bacd9c7ef1dd // indirect
@@ -140,8 +138,6 @@ tool (
 	github.com/kubernetes-csi/external-snapshot-metadata/cmd/csi-snapshot-metadata
 	github.com/kubernetes-csi/external-snapshotter/v8/cmd/csi-snapshotter
 	github.com/kubernetes-csi/external-snapshotter/v8/cmd/snapshot-controller
-	github.com/kubernetes-csi/livenessprobe/cmd/livenessprobe
-	github.com/kubernetes-csi/node-driver-registrar/cmd/csi-node-driver-registrar
 	sidecars/snapshot-verifier
 )
 

@@ -5,12 +5,13 @@
 //! Reading order: `registry` (the agreed state, without I/O), `object` (its storage in one
 //! ConfigMap, updated by compare-and-set), `pool` (the pool's device), `inspect` (its contents),
 //! `files` (the files on the node), `certificate`, `cluster` (requests to the running cluster).
-//! `leave` is the reverse.
+//! `leave` is the reverse. `handover` passes the daemons from a node's old pod to its new one.
 #![forbid(unsafe_code)]
 
 pub mod certificate;
 pub mod cluster;
 pub mod files;
+pub mod handover;
 pub mod inspect;
 pub mod leave;
 pub mod network;

@@ -8,6 +8,7 @@ use client::credentials::Credentials;
 use join::certificate::Controllers;
 use join::cluster;
 use join::files::{self, PoolEntry, control};
+use join::handover::Role;
 use join::inspect::{self, Contents};
 use join::network::Subnet;
 use join::object::Object;
@@ -56,6 +57,9 @@ struct Arguments {
     /// Holdfast's data directory on this node
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/holdfast")]
     directory: PathBuf,
+    /// Also write the daemons' configuration here, where the node's next pod cannot change it
+    #[arg(long, value_name = "DIRECTORY")]
+    pod_directory: Option<PathBuf>,
     /// Pool configuration (JSON)
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/pools.json")]
     pools: PathBuf,
@@ -104,7 +108,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         may_bootstrap: false,
     };
     let mut contents = vec![node.contents.clone(); places.len()];
-    // Volumes wait while their replicator restarts, so a member does not spend time on its pool.
+    // A member's pool is not read: the previous pod may be using it, or else volumes are waiting.
     let found = object.read().await?.map(|(registry, _)| registry);
     let confirmed = found.as_ref().and_then(|registry| registry.own_identity(&node));
     if !confirmed.is_some_and(|own| files::has_been_member(directory, own.number)) {
@@ -123,6 +127,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         }
         node.may_bootstrap = true;
     }
+    let mut blocker = None;
     let (mut registry, credentials, view) = loop {
         let registry = enter(&arguments, &object, &node).await?;
         let entry = &registry.nodes[name];
@@ -134,6 +139,20 @@ async fn run(arguments: Arguments) -> Result<()> {
         } else {
             GetClusterResponse::default()
         };
+        // Kubernetes continues an update with maxSurge however many other nodes are down.
+        if !view.nodes.is_empty() {
+            blocker = cluster::blocks_restart(&view, entry.number).map(str::to_owned);
+        }
+        if let Some(down) = &blocker
+            && Role::new("replicator").is_taken().await
+        {
+            tracing::warn!(
+                "the update waits because node {down} is down; to update this node anyway, delete \
+                 its older holdfast-node pod"
+            );
+            tokio::time::sleep(4 * RETRY_INTERVAL).await;
+            continue;
+        }
         if !view.removed_nodes.contains(&entry.number) {
             break (registry, credentials, view);
         }
@@ -173,6 +192,12 @@ async fn run(arguments: Arguments) -> Result<()> {
     let is_new = !has_state && node.contents.pool().is_some() && !peers.is_empty();
     let addresses = (node.address.as_str(), &*data_address.to_string());
     files::write_configuration(directory, &own, addresses, peers, devices, pools.zone(name))?;
+    if let Some(own) = &arguments.pod_directory {
+        for file in [files::REPLICATOR, files::CSI_NODE] {
+            std::fs::copy(directory.join(file), own.join(file))
+                .with_context(|| format!("copying {file} to {}", own.display()))?;
+        }
+    }
     if is_new && own.initial_voters.is_empty() {
         add_to_cluster(&arguments, &object, &credentials, own.number).await;
     }
@@ -180,8 +205,7 @@ async fn run(arguments: Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Renews the certificate until SIGTERM, then exits at once: the next replicator starts only after
-/// this whole pod has terminated.
+/// Renews the certificate until SIGTERM, then exits at once, so as not to delay the next pod.
 async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let own =

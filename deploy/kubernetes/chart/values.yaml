@@ -78,6 +78,8 @@ rebalancing:
 
 # An upgrade can be rolled back until it is finalized (docs/upgrade.md).
 upgrade:
+  # Start a node's new pod before the old one stops, which shortens the pause of I/O. The node must fit the requests of both.
+  overlap: true
   # false: wait for `holdfast cluster finalize`.
   finalize: true
   # How long all nodes must have been healthy on the new release.
@@ -150,8 +152,6 @@ sidecars:
   snapshotter: {repository: registry.k8s.io/sig-storage/csi-snapshotter, tag: v8.7.1}
   snapshotMetadata: {repository: registry.k8s.io/sig-storage/csi-snapshot-metadata, tag: v1.1.0}
   resizer: {repository: registry.k8s.io/sig-storage/csi-resizer, tag: v2.3.1}
-  registrar: {repository: registry.k8s.io/sig-storage/csi-node-driver-registrar, tag: v2.17.0}
-  liveness: {repository: registry.k8s.io/sig-storage/livenessprobe, tag: v2.19.0}
 
 # Adds the Namespace object, labelled for privileged pods. Only for `helm template`: `helm install` needs its namespace beforehand.
 createNamespace: false

@@ -245,7 +245,7 @@ fn containers_have_least_privilege() {
 #[test]
 fn every_host_privilege_has_a_comment() {
     let text = generate("").unwrap();
-    let wide = ["privileged: true", "hostPID", "hostNetwork", "hostIPC", "spc_t", "*connects"];
+    let wide = ["privileged: true", "hostPID", "hostNetwork", "hostIPC", "spc_t"];
     for (above, line) in text.lines().zip(text.lines().skip(1)) {
         let needs_reason = wide.iter().any(|right| line.contains(right));
         assert!(!needs_reason || above.trim_start().starts_with('#'), "{line}");

@@ -173,7 +173,10 @@ fn running_pods(pods: &[Value], nodes: &[Value]) -> Vec<Pod> {
     let good: BTreeSet<&str> =
         nodes.iter().filter(good).filter_map(|node| node["metadata"]["name"].as_str()).collect();
     let running = |pod: &&Value| {
-        pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null()
+        let mut containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
+        !containers.any(|it| it["name"] == "replicator" && it["state"]["running"].is_null())
+            && pod["status"]["phase"] == "Running"
+            && pod["metadata"]["deletionTimestamp"].is_null()
     };
     let mut running: Vec<&Value> = pods.iter().filter(running).collect();
     running.sort_by_key(|pod| {

@@ -25,9 +25,13 @@ pub fn creation_error(pod: &Value) -> Option<String> {
 /// Whether a pod of Holdfast has a problem that the state of the members does not show.
 #[must_use]
 pub fn is_stuck(seen: &Observation, pod: &Value) -> bool {
-    let has_joined =
-        seen.node(text(pod, "/spec/nodeName")).is_some_and(|it| it.state() != NodeState::Unknown);
-    let joins = pod["metadata"]["labels"]["app.kubernetes.io/component"] == "node" && !has_joined;
+    let state = seen.node(text(pod, "/spec/nodeName")).map(|it| it.state());
+    let (has_joined, is_up) =
+        (state.is_some_and(|it| it != NodeState::Unknown), state == Some(NodeState::Up));
+    // During an update, the node's previous pod keeps it up.
+    let fails = containers(pod).any(|it| it["state"]["waiting"]["reason"] == "CrashLoopBackOff");
+    let joins = pod["metadata"]["labels"]["app.kubernetes.io/component"] == "node"
+        && (!has_joined || (is_up && fails));
     let runs = text(pod, "/status/phase") == "Running"
         && containers(pod).all(|container| container["state"]["waiting"].is_null());
     pod["metadata"]["deletionTimestamp"].is_null()

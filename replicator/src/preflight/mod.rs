@@ -14,9 +14,6 @@ use hostio::process::kernel_version;
 use std::path::PathBuf;
 use types::ErrorCode;
 
-/// The port of csi-node's liveness probe in the chart.
-const LIVENESS_PORT: u16 = 7429;
-
 /// The requirements that a node does not meet, each with its remedy.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", ErrorCode::RequirementMissing.tag(.0.join(". ")))]
@@ -81,7 +78,7 @@ impl Options {
         checks.extend(self.pod_uid.iter().map(|uid| view.kubelet(&self.kubelet_directory, uid)));
         // A starting daemon waits for its predecessor's ports, and reports a conflict itself.
         if !self.starting && !view.has_replicator(&self.directory) {
-            checks.push(kernel::ports(&[CONTROL_PORT, DATA_PORT, LIVENESS_PORT]));
+            checks.push(kernel::ports(&[CONTROL_PORT, DATA_PORT]));
         }
         checks
     }

@@ -127,6 +127,11 @@ impl Database {
         }
     }
 
+    /// Shuts down the replicator of `node` gracefully.
+    fn stop(&self, node: u64) {
+        self.lab.signal(node, REPLICATOR, Signal::SIGTERM, Some(TIMEOUT)).unwrap();
+    }
+
     /// Takes a snapshot and clones it.
     fn branch(&self, name: &str) {
         self.run(&format!("snapshot create {name} --volume db")).unwrap();
@@ -185,15 +190,18 @@ async fn upgrade_is_rolled_back_repeated_and_finalized() {
     db.run("cluster finalize --yes").unwrap();
     db.branch("finalized");
 
-    db.lab.kill(3).unwrap();
+    // A refused start must leave the database's device to the next one.
     db.lab.install(&old).unwrap();
-    db.lab.start(3).unwrap();
+    db.stop(1);
+    db.lab.start(1).unwrap();
     let refused = async || {
-        let log = daemons::log_tail(&db.lab.layout, 3, REPLICATOR);
-        Ok(log.contains("VersionMismatch") && db.lab.processes(3, REPLICATOR)?.is_empty())
+        let log = daemons::log_tail(&db.lab.layout, 1, REPLICATOR);
+        Ok(log.contains("VersionMismatch") && db.lab.processes(1, REPLICATOR)?.is_empty())
     };
     eventually("the older release refuses to start", refused).await.unwrap();
-    db.roll(&new, &[3]).await;
+    db.lab.install(&new).unwrap();
+    db.lab.start(1).unwrap();
+    db.commits().await;
     db.verify().await;
 }
 
@@ -208,6 +216,41 @@ async fn node_that_was_off_holds_the_version_back() {
     assert!(refused.contains("VersionMismatch"), "{refused}");
     db.roll(&old, &[3]).await;
     db.roll(&new, &[3]).await;
+    db.run("cluster finalize --yes").unwrap();
+    db.verify().await;
+}
+
+/// Follows "If nodes diverge" in docs/upgrade.md.
+#[tokio::test(flavor = "multi_thread")]
+async fn divergence_is_reported_and_repaired() {
+    const TEST: &str = "divergence_is_reported_and_repaired";
+    let Some([old, new]) = builds(TEST) else { return };
+    if !lab::exec::run(new.join(REPLICATOR).to_str().unwrap(), &["--version"])
+        .unwrap()
+        .contains("-next")
+    {
+        return e2e::skipped(TEST, "it needs the bug in tests/upgrade/next.patch");
+    }
+    let mut db = Database::start(&old).await;
+    db.roll(&new, &[3]).await;
+    db.run("snapshot create diverge --volume db").unwrap();
+    let status = format!(
+        "HOLDFAST_ENDPOINTS={} {}/holdfast status || true",
+        db.lab.endpoints(),
+        old.display()
+    );
+    let reported =
+        async || Ok(lab::exec::run("sh", &["-c", &status])?.contains("differ from the leader's"));
+    eventually("status reports the divergence", reported).await.unwrap();
+
+    let refused =
+        db.lab.client(1).unwrap().finalize_upgrade(2, false).await.unwrap_err().to_string();
+    assert!(refused.contains("differ from the leader's"), "{refused}");
+
+    db.stop(3);
+    fs::remove_dir_all(db.lab.layout.data_dir(3).join("meta")).unwrap();
+    db.roll(&old, &[3]).await;
+    db.roll(&new, &[3, 2, 1]).await;
     db.run("cluster finalize --yes").unwrap();
     db.verify().await;
 }

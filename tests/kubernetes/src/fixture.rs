@@ -207,8 +207,13 @@ impl Fixture {
             "--field-selector",
             &format!("spec.nodeName={node}"),
         ])?;
-        let pod = pods["items"][0]["metadata"]["name"]
-            .as_str()
+        // After an update, the node's previous pod may still be terminating.
+        let pod = pods["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .min_by_key(|pod| pod["metadata"]["deletionTimestamp"].is_string())
+            .and_then(|pod| pod["metadata"]["name"].as_str())
             .context("the node has no Holdfast pod")?;
         let exec = ["exec", "-n", SYSTEM, pod, "-c", "replicator", "--", "holdfast", "--json"];
         Ok(serde_json::from_str(&self.kubectl(&[&exec[..], arguments].concat())?)?)

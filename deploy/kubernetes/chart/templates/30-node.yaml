@@ -53,7 +53,8 @@ metadata:
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
-  updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1}}
+  # With maxSurge, the new pod starts beside the old one, and holdfast-handover lets it take the daemons over.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {{ ternary "{maxSurge: 1, maxUnavailable: 0}" "{maxSurge: 0, maxUnavailable: 1}" .Values.upgrade.overlap }}}
   template:
     metadata:
       labels: {{ include "holdfast.podLabels" (list . "node") }}
@@ -74,11 +75,12 @@ spec:
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, {{ $directory }}, --kubelet-directory, {{ $kubelet }}, --frontend, {{ .Values.frontend }}]
+        args: [--pod-directory, /config]
         env: &node
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
-        - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+        - &pod {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         {{- if ne (toString .Values.initialVoters) "auto" }}
         - {name: INITIAL_VOTERS, value: {{ quote .Values.initialVoters }}}
         {{- end }}
@@ -91,13 +93,14 @@ spec:
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}}
         - {name: dev, mountPath: /dev}
+        - &config {name: config, mountPath: /config}
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
         image: {{ include "holdfast.image" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
-        command: [/usr/bin/replicator, --config, {{ $directory }}/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ quote .Values.log }}]
+        command: [/usr/bin/holdfast-handover, replicator, "--", /usr/bin/replicator, --config, /config/replicator.toml, --frontend, {{ .Values.frontend }}, --log, {{ quote .Values.log }}]
         args:
         - --link-timeout-seconds={{ int .Values.timeoutSeconds.link }}
         - --node-timeout-seconds={{ int .Values.timeoutSeconds.node }}
@@ -118,30 +121,39 @@ spec:
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ $directory }}/control.sock"}
         - {name: HOLDFAST_CREDENTIALS, value: "{{ $directory }}/credentials.pem"}
+        - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {{ toJson .Values.resources.replicator }}
         # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
-          exec: {command: [/usr/bin/holdfast, --timeout, "4", node, ready]}
+          exec: {command: [/usr/bin/holdfast-handover, --probe, replicator, "--", /usr/bin/holdfast, --timeout, "4", node, ready]}
           periodSeconds: 2
           timeoutSeconds: 5
           failureThreshold: 1000000
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
+        - *config
       - name: csi-node
         image: {{ include "holdfast.image" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
-        command: [/usr/bin/csi-node, --alpha=true, --config, {{ $directory }}/csi-node.toml, --endpoint, unix:///csi/csi.sock, --kubelet-dir, {{ $kubelet }}, --log, {{ quote .Values.log }}]
+        command: [/usr/bin/holdfast-handover, csi-node, "--", /usr/bin/csi-node, --alpha=true, --config, /config/csi-node.toml, --log, {{ quote .Values.log }}]
+        args: [--endpoint, unix:///csi/csi.sock, --kubelet-dir, {{ $kubelet }}, --registration-dir, /registration]
+        env: [*pod]
         # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
         resources: {{ toJson .Values.resources.csiNode }}
+        startupProbe:
+          exec: {command: [/usr/bin/holdfast-handover, --probe, csi-node, "--", /usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
+          periodSeconds: 2
+          timeoutSeconds: 5
+          failureThreshold: 1000000
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
-          httpGet: {host: 127.0.0.1, path: /healthz, port: 7429}
+          exec: {command: [/usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
           initialDelaySeconds: 30
           periodSeconds: 10
           timeoutSeconds: 5
@@ -151,18 +163,8 @@ spec:
         - {name: dev, mountPath: /dev}
         - {name: socket, mountPath: /csi}
         - {name: kubelet, mountPath: {{ $kubelet }}, mountPropagation: Bidirectional}
+        - *config
         - {name: tmp, mountPath: /tmp}
-      - name: registrar
-        image: {{ .Values.sidecars.registrar.repository }}:{{ .Values.sidecars.registrar.tag }}
-        imagePullPolicy: {{ .Values.image.pullPolicy }}
-        args:
-        - --csi-address=/csi/csi.sock
-        - --kubelet-registration-path={{ $kubelet }}/plugins/csi.holdfast.dev/csi.sock
-        # SELinux does not let an ordinary container connect to a privileged container's socket.
-        securityContext: &connects {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
-        resources: {{ toJson .Values.resources.nodeSidecars }}
-        volumeMounts:
-        - {name: socket, mountPath: /csi}
         - {name: registration, mountPath: /registration}
       - name: certificates
         image: {{ include "holdfast.image" . }}
@@ -171,20 +173,10 @@ spec:
         command: [/usr/bin/holdfast-join, --directory, {{ $directory }}, --renew]
         env: *node
         # Runs as root without capabilities, to replace a root-owned file on the host.
-        securityContext: *connects
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
         resources: {{ toJson .Values.resources.nodeSidecars }}
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}, mountPropagation: HostToContainer}
-      - name: liveness
-        image: {{ .Values.sidecars.liveness.repository }}:{{ .Values.sidecars.liveness.tag }}
-        imagePullPolicy: {{ .Values.image.pullPolicy }}
-        # Listens on the host's loopback address, which only kubelet and local processes can reach.
-        args: [--csi-address=/csi/csi.sock, --http-endpoint=127.0.0.1:7429]
-        # Connects to the same socket as the registrar.
-        securityContext: *connects
-        resources: {{ toJson .Values.resources.nodeSidecars }}
-        volumeMounts:
-        - {name: socket, mountPath: /csi}
       volumes:
       - {name: directory, hostPath: {path: {{ $directory }}, type: DirectoryOrCreate}}
       - {name: dev, hostPath: {path: /dev}}
@@ -193,4 +185,6 @@ spec:
       - {name: socket, hostPath: {path: {{ $kubelet }}/plugins/csi.holdfast.dev, type: DirectoryOrCreate}}
       - {name: registration, hostPath: {path: {{ $kubelet }}/plugins_registry}}
       - {name: pools, configMap: {name: holdfast-pools}}
+      # In memory, because the node's disk may be full.
+      - {name: config, emptyDir: {medium: Memory}}
       - {name: tmp, emptyDir: {}}

@@ -112,17 +112,12 @@ mod tests {
         let images: Vec<_> = images
             .filter_map(|(_, image)| image.trim_end_matches('}').split_once(", tag: "))
             .collect();
-        assert_eq!(images.len(), 6);
+        assert_eq!(images.len(), 4);
         for (name, tag) in images {
             let named = |line: &str| line.split_whitespace().take(2).eq([name, tag]);
             assert!(programs.lines().any(named), "{name} {tag} in scripts/kubernetes-programs");
-            // Two of the modules have no tags.
             let modules = include_str!("../../../images/sidecars/go.mod");
-            let built = modules.contains(&format!(" {tag}"));
-            assert!(
-                built || matches!(name, "csi-node-driver-registrar" | "livenessprobe"),
-                "{name}"
-            );
+            assert!(modules.contains(&format!(" {tag}")), "{name}");
         }
     }
 }

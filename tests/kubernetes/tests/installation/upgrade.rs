@@ -53,6 +53,16 @@ fn database_keeps_running_through_upgrades() {
         began = now();
     };
     settle("installed");
+    // A replicator that cannot start costs only a pause, because the old pod resumes.
+    helm(&lab, "new", "--set replicator.extraArgs={--no-such-flag}");
+    let log = format!(
+        "kubectl logs -n {SYSTEM} -l app.kubernetes.io/component=node --tail=-1 --ignore-errors -c"
+    );
+    lab.says(&format!("{log} replicator | grep handover"), "resuming in this one");
+    lab.says("kubectl holdfast status", "has not started");
+
+    lab.run(&format!("helm rollback holdfast -n {SYSTEM}"));
+    settle("failed");
     helm(&lab, "new", "--wait --timeout 10m");
     settle("upgraded");
     lab.says("kubectl holdfast cluster version", "cluster finalize");

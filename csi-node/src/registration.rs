@@ -27,7 +27,9 @@ pub async fn register(client: Client, directory: PathBuf, kubelet_dir: PathBuf) 
 }
 
 async fn serve(directory: &Path, kubelet_dir: &Path) -> Result<(), ServeError> {
-    let socket = Socket::bind(&format!("{}/{PLUGIN_NAME}-reg.sock", directory.display())).await?;
+    // Kubelet sends the percent-encoded path as the HTTP/2 authority, and tonic accepts percent signs
+    // only before an `@`.
+    let socket = Socket::bind(&format!("{}/{PLUGIN_NAME}@reg.sock", directory.display())).await?;
     let endpoint = format!("{}/plugins/{PLUGIN_NAME}/csi.sock", kubelet_dir.display());
     let service = RegistrationServer::new(Plugin { endpoint });
     csi_common::run(tonic::transport::Server::builder().add_service(service), socket).await

@@ -90,7 +90,7 @@ impl Leave {
         }
         let kubelet = self.at(&self.kubelet);
         remove(&kubelet.join("plugins").join(DRIVER))?;
-        remove(&kubelet.join(format!("plugins_registry/{DRIVER}-reg.sock")))?;
+        remove(&kubelet.join(format!("plugins_registry/{DRIVER}@reg.sock")))?;
         remove(&kubelet.join("plugins/kubernetes.io/csi").join(DRIVER))?;
         if self.wipe {
             return remove_own(&directory);

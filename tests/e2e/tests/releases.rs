@@ -222,8 +222,8 @@ async fn node_that_was_off_holds_the_version_back() {
 
 /// Follows "If nodes diverge" in docs/upgrade.md.
 #[tokio::test(flavor = "multi_thread")]
-async fn divergence_is_reported_and_repaired() {
-    const TEST: &str = "divergence_is_reported_and_repaired";
+async fn divergence_is_reported_and_blocks_finalizing() {
+    const TEST: &str = "divergence_is_reported_and_blocks_finalizing";
     let Some([old, new]) = builds(TEST) else { return };
     if !lab::exec::run(new.join(REPLICATOR).to_str().unwrap(), &["--version"])
         .unwrap()
@@ -250,6 +250,8 @@ async fn divergence_is_reported_and_repaired() {
     db.stop(3);
     fs::remove_dir_all(db.lab.layout.data_dir(3).join("meta")).unwrap();
     db.roll(&old, &[3]).await;
+    // The faulty release would diverge again when it replays the log.
+    db.run("snapshot delete diverge").unwrap();
     db.roll(&new, &[3, 2, 1]).await;
     db.run("cluster finalize --yes").unwrap();
     db.verify().await;

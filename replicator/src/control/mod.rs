@@ -104,6 +104,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_STREAMS: u32 = 256;
 /// How often the runtime reports to the watchdog.
 const WATCHDOG_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a shutdown is postponed for inherited devices that are not served yet.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long running requests may take to finish at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -289,35 +291,46 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(attach::guard(Arc::clone(&node)));
     tasks.spawn(attach::note_served(Arc::clone(&node)));
     tasks.spawn(attach::release_dead(Arc::clone(&node)));
+    let (resuming, _) = watch::channel(());
     for resumption in resumptions {
-        tasks.spawn(attach::resume(Arc::clone(&node), resumption));
+        let (resume, running) =
+            (attach::resume(Arc::clone(&node), resumption), resuming.subscribe());
+        tasks.spawn(async move {
+            resume.await;
+            drop(running);
+        });
     }
 
     let ended = |mut stop: watch::Receiver<bool>| async move {
         // An error means that the sender is gone, which also counts as a stop.
         drop(stop.wait_for(|stop| *stop).await);
     };
+    let stopping = async {
+        ended(stop).await;
+        // A device needs the servers to resume, and the shutdown waits for syncs that need the device.
+        let _ = tokio::time::timeout(RESUME_TIMEOUT, resuming.closed()).await;
+    };
+    let (drain, draining) = watch::channel(false);
     let serve_tcp = router(&node).serve_with_incoming_shutdown(
         ReceiverStream::new(server::accept(server::TcpEndpoint {
             listener: tcp,
             credentials,
             events: node.events.clone(),
         })),
-        ended(stop.clone()),
+        ended(draining.clone()),
     );
     let serve_unix = router(&node).serve_with_incoming_shutdown(
         ReceiverStream::new(server::accept(unix)),
-        ended(stop.clone()),
+        ended(draining.clone()),
     );
     let serving = async { tokio::try_join!(serve_tcp, serve_unix).map(drop) };
     tokio::pin!(serving);
     let data_ended = isr::follow(Arc::clone(&node), data_events);
     tokio::pin!(data_ended);
     let result = tokio::select! {
-        // The same signal stops the servers, immediately if they have no clients. This branch must
-        // win, or the rest of the shutdown would be skipped.
         biased;
-        () = ended(stop.clone()) => {
+        () = stopping => {
+            drain.send_replace(true);
             // Peers keep their streams open, so the wait must be bounded.
             let graceful = tokio::time::timeout(DRAIN_TIMEOUT, &mut serving);
             let closing = async {

@@ -117,6 +117,28 @@ async fn slow_upgrade_does_not_fence_the_volume() {
     first.detach_volume(&id).await.unwrap();
 }
 
+/// The pod of an update that keeps crashing stops the old daemon again just after it has started.
+#[tokio::test(flavor = "multi_thread")]
+async fn shutdown_waits_for_a_takeover() {
+    let lab = lab(3).await.unwrap();
+    let (_, device) = attached(&lab, "twice").await;
+    let stamper = writing(&device, Stamped::default()).await;
+    let logged =
+        |text| lab::daemons::last_lines(&lab.layout, 1, REPLICATOR, 10_000).matches(text).count();
+    let peers = [2, 3].map(|node| lab.processes(node, REPLICATOR).unwrap()).concat();
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
+    peers.iter().for_each(|peer| peer.signal(Signal::SIGSTOP).unwrap());
+    lab.start(1).unwrap();
+    eventually("the daemon starts", async || Ok(logged("the node is up") == 2)).await.unwrap();
+    lab.signal(1, REPLICATOR, Signal::SIGTERM, None).unwrap();
+    peers.iter().for_each(|peer| peer.signal(Signal::SIGCONT).unwrap());
+    eventually("it exits", async || Ok(lab.processes(1, REPLICATOR)?.is_empty())).await.unwrap();
+    assert_eq!(logged("device left for the next daemon"), 2);
+    restarted(&lab).await;
+    wait_for_progress(&stamper).await;
+    stop_and_verify(stamper, &device);
+}
+
 /// If there is no leader for longer than one command's timeout, the device keeps waiting, and the
 /// volume is never reported as not attached.
 #[tokio::test(flavor = "multi_thread")]

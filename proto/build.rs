@@ -4,6 +4,7 @@ use std::{env, path::PathBuf};
 /// Messages that describe a cluster. Support archives store them as JSON.
 const STORED: &[&str] = &[
     "Attachment",
+    "BackupSummary",
     "BrokenPath",
     "DeadMount",
     "Diagnostics",

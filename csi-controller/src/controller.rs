@@ -7,6 +7,7 @@ use crate::create::{Spec, check_capabilities, check_create, check_options, compa
 use crate::limits::Limits;
 use crate::parameters::{Changes, Placement};
 use crate::{capacity, snapshots};
+use client::backup::RESTORE_ANNOTATION;
 use client::{Client, api};
 use core::time::Duration;
 use csi_common::volume_health::health;
@@ -162,10 +163,12 @@ impl ControllerService {
         self.notify(claim, claims::ignored_parameters(spec)).await;
         let nodes = self.client.get_cluster().await.map_err(|e| from_client(&e))?.nodes;
         let pinned = spec.parameters.placement == Placement::Local;
+        let awaits_restore =
+            claim.is_some_and(|it| it.annotations.contains_key(RESTORE_ANNOTATION));
         let request = api::CreateVolumeRequest {
             preferred_nodes: spec.topology.near(claim, &nodes, pinned),
             allowed: spec.topology.allowed(claim, &nodes, spec.parameters.repl),
-            ..spec.request(size, fs_type.map_or("", FsType::name))
+            ..spec.request(size, fs_type.map_or("", FsType::name), awaits_restore)
         };
         let volume = self.client.create_volume(request).await.map_err(|e| from_client(&e))?;
         self.notify(claim, claims::other_class(&volume, &nodes)).await;
@@ -187,7 +190,7 @@ impl ControllerService {
         let request = api::CreateVolumeRequest {
             preferred_nodes: volume.replicas.iter().map(|replica| replica.node).collect(),
             allowed: volume.allowed,
-            ..spec.request(volume.size_bytes, &volume.fs_type)
+            ..spec.request(volume.size_bytes, &volume.fs_type, volume.importing)
         };
         self.client.create_volume(request).await.map_err(|e| from_client(&e))
     }

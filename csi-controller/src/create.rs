@@ -56,7 +56,12 @@ impl Use {
 
 impl Spec {
     /// The request to the control API, without a topology.
-    pub fn request(&self, size_bytes: u64, fs_type: &str) -> api::CreateVolumeRequest {
+    pub fn request(
+        &self,
+        size_bytes: u64,
+        fs_type: &str,
+        awaits_restore: bool,
+    ) -> api::CreateVolumeRequest {
         api::CreateVolumeRequest {
             name: self.name.clone(),
             size_bytes,
@@ -68,7 +73,11 @@ impl Spec {
             group: self.parameters.group.clone(),
             group_exclusive: self.parameters.group_exclusive,
             placement: self.parameters.placement.api_name().to_owned(),
-            source: self.source.map(Source::to_api),
+            source: self
+                .source
+                .map(Source::to_api)
+                .or(awaits_restore
+                    .then_some(api::create_volume_request::Source::SourceBackupBytes(0))),
             requested_bytes: self.required,
             claim: self.claim.clone(),
             encrypted: self.parameters.encrypted,

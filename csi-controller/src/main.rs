@@ -74,6 +74,10 @@ csi_common::settings! { Settings {
     /// off]
     #[arg(long, value_name = "on|off")]
     failover: Switch,
+    /// Run the schedules of snapshots and backups, and restore into claims. Requires --failover on and
+    /// --ca-namespace [default: off]
+    #[arg(long, value_name = "on|off")]
+    backups: Switch,
     /// Name of this node in Kubernetes and Holdfast. The failover controller on the Raft leader's
     /// node acts first.
     #[arg(long, value_name = "NAME")]
@@ -183,6 +187,11 @@ fn main() -> anyhow::Result<()> {
             || credentials.is_some() == failover_credentials.is_some(),
         "--failover on needs both --credentials and --failover-credentials (`holdfast cluster token --failover`), or neither"
     );
+    let (backups, namespace) = (settings.backups == Some(Switch::On), ca.clone());
+    anyhow::ensure!(
+        !backups || (failover.is_some() && ca.is_some()),
+        "--backups on needs --failover on and --ca-namespace"
+    );
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
         let [credentials, failover_credentials] = match ca {
             Some(namespace) => start_ca(namespace, kubeconfig.as_deref()).await?.map(Some),
@@ -198,6 +207,13 @@ fn main() -> anyhow::Result<()> {
             let failover = Failover::new(&settings, &failover_client).await;
             let failover = failover.map_err(|error| PluginError::Start(error.into()))?;
             let here = settings.node_name.clone();
+            if let Some(namespace) = namespace {
+                let kubernetes = failover.subscribe().borrow().kubernetes.clone();
+                supervise(
+                    "backup",
+                    backups::run(kubernetes, client.clone(), namespace, here.clone(), backups),
+                );
+            }
             service = service.with_claims(Claims { seen: failover.subscribe(), here });
             if let Some((address, name)) = placement {
                 let placement = Placement::new(failover.subscribe(), settings.node_name);
@@ -211,7 +227,9 @@ fn main() -> anyhow::Result<()> {
                 });
             }
             tokio::spawn(csi_controller::record_bindings(failover.subscribe(), client.clone()));
-            spawn_failover(failover);
+            supervise("failover", async {
+                failover.run().await;
+            });
         }
         if let Some(address) = metrics
             && let Err(error) = serve_metrics(address, scheme, &client).await
@@ -261,13 +279,13 @@ async fn start_ca(
     Ok([own, failover])
 }
 
-/// Runs the failover controller. It never returns, so if its task ends (by a panic), the process
+/// Runs a controller. It never returns, so if its task ends (by a panic), the process
 /// exits in order to be restarted.
-fn spawn_failover(failover: Failover) {
-    let running = tokio::spawn(failover.run());
+fn supervise(name: &'static str, controller: impl Future<Output = ()> + Send + 'static) {
+    let running = tokio::spawn(controller);
     tokio::spawn(async move {
         let ended = running.await;
-        tracing::error!(?ended, "the failover controller ended");
+        tracing::error!(?ended, "the {name} controller ended");
         std::process::exit(1);
     });
 }

@@ -30,7 +30,7 @@ const TABLE: &[(&[&str], Meaning)] = &[
     ),
     (
         &["snap_interval", "snap_schedule", "snapshotschedule.stork.libopenstorage.org/*"],
-        Meaning::Missing("remove it, and create VolumeSnapshots from a CronJob or a backup tool"),
+        Meaning::Missing("remove it, and create a SnapshotSchedule (docs/backup.md)"),
     ),
     (
         &["nodes", "zones", "racks", "regions", "placement_strategy"],

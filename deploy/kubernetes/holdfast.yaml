@@ -5,7 +5,7 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: holdfast-controller
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 value: 1000000000
 description: Schedules Holdfast's controllers before the workloads that use its volumes.
 
@@ -16,7 +16,7 @@ kind: Namespace
 metadata:
   name: holdfast-system
   # Storage needs devices and mounts; see the comments at each securityContext.
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", pod-security.kubernetes.io/enforce: privileged}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", pod-security.kubernetes.io/enforce: privileged}
 ---
 # Source: holdfast/templates/40-controller.yaml
 apiVersion: policy/v1
@@ -24,7 +24,7 @@ kind: PodDisruptionBudget
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
@@ -36,7 +36,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
 # Source: holdfast/templates/20-rbac.yaml
 apiVersion: v1
@@ -44,7 +44,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
 # Source: holdfast/templates/30-node.yaml
 apiVersion: v1
@@ -52,7 +52,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-pools
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 data:
   pools.json: |
     {"default":[{"file":"pool","size":"20Gi"}],"nodes":{},"zones":{}}
@@ -65,14 +65,14 @@ kind: ConfigMap
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
 # Source: holdfast/templates/10-driver.yaml
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -86,7 +86,7 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-single
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "false"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -95,6 +95,191 @@ volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
 ---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backuptargets.holdfast.dev
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: BackupTarget, plural: backuptargets}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns: [{name: URL, type: string, jsonPath: .spec.url}]
+    schema:
+      openAPIV3Schema:
+        description: A restic repository in S3 or in a directory. Deleting this object deletes no backup.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            required: [secretName]
+            x-kubernetes-validations: [{rule: has(self.url) != has(self.directory), message: set either url or directory}]
+            properties:
+              url: {type: string, pattern: "^s3:(https?://[^/]+/|//)[^/]+", description: "s3:https://HOST/BUCKET/PREFIX"}
+              directory:
+                description: A volume as in a pod, which user 65532 may write.
+                type: object
+                minProperties: 1
+                maxProperties: 1
+                properties:
+                  nfs: {type: object, required: [server, path], properties: {server: {type: string}, path: {type: string, pattern: ^/}}}
+                  persistentVolumeClaim: {type: object, required: [claimName], properties: {claimName: {type: string, minLength: 1}}}
+              secretName:
+                description: A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                type: string
+                pattern: ^[a-z0-9][-.a-z0-9]*$
+          status: {type: object, properties: {initializedGeneration: {type: integer}}}
+---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backupschedules.holdfast.dev
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: BackupSchedule, plural: backupschedules}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns:
+    - {name: Schedule, type: string, jsonPath: .spec.schedule}
+    - {name: Last run, type: date, jsonPath: .status.startTime}
+    - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
+    - {name: Error, type: string, jsonPath: .status.error}
+    schema:
+      openAPIV3Schema:
+        description: Takes backups of claims. It also runs when it is created or changed.
+        type: object
+        required: [spec]
+        properties:
+          metadata: {type: object, properties: {name: {type: string, maxLength: 63}}}
+          spec:
+            type: object
+            required: [schedule, retention, target]
+            properties:
+              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
+              suspend: {type: boolean}
+              namespaces: {type: array, items: {type: string}, description: All if empty.}
+              selector:
+                description: The labels of the claims. All claims if empty.
+                type: object
+                properties:
+                  matchLabels: {type: object, additionalProperties: {type: string}}
+                  matchExpressions:
+                    type: array
+                    items:
+                      type: object
+                      required: [key, operator]
+                      properties:
+                        key: {type: string}
+                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                        values: {type: array, items: {type: string}}
+              retention:
+                description: What either rule keeps of a volume stays.
+                type: object
+                minProperties: 1
+                properties:
+                  keepLast: {type: integer, minimum: 1}
+                  keepWithin: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "Counted back from the newest, such as 30d."}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
+---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: snapshotschedules.holdfast.dev
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: SnapshotSchedule, plural: snapshotschedules}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns:
+    - {name: Schedule, type: string, jsonPath: .spec.schedule}
+    - {name: Last run, type: date, jsonPath: .status.startTime}
+    - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
+    - {name: Error, type: string, jsonPath: .status.error}
+    schema:
+      openAPIV3Schema:
+        description: Takes snapshots of claims. It also runs when it is created or changed.
+        type: object
+        required: [spec]
+        properties:
+          metadata: {type: object, properties: {name: {type: string, maxLength: 63}}}
+          spec:
+            type: object
+            required: [schedule, retention]
+            properties:
+              schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
+              suspend: {type: boolean}
+              namespaces: {type: array, items: {type: string}, description: All if empty.}
+              selector:
+                description: The labels of the claims. All claims if empty.
+                type: object
+                properties:
+                  matchLabels: {type: object, additionalProperties: {type: string}}
+                  matchExpressions:
+                    type: array
+                    items:
+                      type: object
+                      required: [key, operator]
+                      properties:
+                        key: {type: string}
+                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                        values: {type: array, items: {type: string}}
+              retention:
+                description: What either rule keeps of a volume stays.
+                type: object
+                minProperties: 1
+                properties:
+                  keepLast: {type: integer, minimum: 1}
+                  keepWithin: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "Counted back from the newest, such as 30d."}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
+---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backupsources.holdfast.dev
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  group: holdfast.dev
+  scope: Namespaced
+  names: {kind: BackupSource, plural: backupsources}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        description: The dataSourceRef of a claim that is restored from a backup of the same namespace.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            required: [target]
+            properties:
+              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              claim: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
+              backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
+---
 # Source: holdfast/templates/20-rbac.yaml
 # A node requests its certificate with a CertificateSigningRequest, in which the API server records
 # the requester.
@@ -102,7 +287,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
@@ -112,7 +297,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [patch]}
@@ -126,7 +311,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
@@ -143,7 +328,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update, patch]}
@@ -158,7 +343,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
@@ -169,7 +354,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-viewer
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
@@ -180,19 +365,32 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-operator
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [create]}
 
 ---
+# Source: holdfast/templates/80-backups.yaml
+# The controllers run the schedules. A restore goes through a temporary claim.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-backups
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get]}
+- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
+- {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
+---
 # Source: holdfast/templates/20-rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -202,7 +400,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -212,7 +410,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-failover}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -222,7 +420,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-provisioner}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -232,8 +430,18 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-web}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
+---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-backups
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-backups}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
@@ -245,7 +453,7 @@ kind: Role
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
@@ -261,7 +469,7 @@ kind: Role
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]}
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
@@ -272,13 +480,24 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, patch]}
 ---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-backups
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
+- {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
+---
 # Source: holdfast/templates/20-rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -289,11 +508,22 @@ kind: RoleBinding
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-controller}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 
+---
+# Source: holdfast/templates/80-backups.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-backups
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-backups}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
 # Source: holdfast/templates/40-controller.yaml
 # The admission webhook, which places new pods near their volumes.
@@ -302,7 +532,7 @@ kind: Service
 metadata:
   name: holdfast-placement
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   ports: [{port: 443, targetPort: placement}]
@@ -315,7 +545,7 @@ kind: Service
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   # Each controller keeps its own history of volume statistics.
@@ -330,7 +560,7 @@ kind: DaemonSet
 metadata:
   name: holdfast-devices
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: devices}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
   updateStrategy: {type: OnDelete}
@@ -346,7 +576,7 @@ spec:
       automountServiceAccountToken: false
       containers:
       - name: fd-store
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/fd-store, --socket, /var/lib/holdfast/fd-store.sock, --grace-seconds, "120"]
@@ -366,7 +596,7 @@ kind: DaemonSet
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: node}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: node}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
@@ -391,7 +621,7 @@ spec:
       terminationGracePeriodSeconds: 30
       initContainers:
       - name: join
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --kubelet-directory, /var/lib/kubelet, --frontend, auto]
@@ -411,7 +641,7 @@ spec:
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-handover, replicator, "--", /usr/bin/replicator, --config, /config/replicator.toml, --frontend, auto, --log, "info"]
@@ -445,7 +675,7 @@ spec:
         - {name: dev, mountPath: /dev}
         - *config
       - name: csi-node
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
@@ -476,7 +706,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
         - {name: registration, mountPath: /registration}
       - name: certificates
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --renew]
@@ -505,7 +735,7 @@ kind: Deployment
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0", app.kubernetes.io/component: controller}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: controller}
 spec:
   replicas: 3
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
@@ -534,7 +764,7 @@ spec:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
       - name: csi-controller
-        image: localhost/holdfast:0.2.0
+        image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command:
@@ -544,6 +774,7 @@ spec:
         - --replicators=$(HOST_IP)
         - --ca-namespace=holdfast-system
         - --failover=on
+        - --backups=on
         - --node-name=$(NODE_NAME)
         - --metrics=[::]:7427
         - --metrics-scheme=https
@@ -611,7 +842,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: holdfast-placement
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 webhooks:
 - name: placement.holdfast.dev
   admissionReviewVersions: [v1]
@@ -633,7 +864,7 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.2.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
   # No VolumeAttachment objects are needed: Holdfast itself decides which node may write, and NodeStageVolume waits until a down node is fenced. A failover therefore does not wait for Kubernetes' 6-minute detach timeout.
   attachRequired: false
@@ -643,3 +874,47 @@ spec:
   fsGroupPolicy: File
   seLinuxMount: true
   volumeLifecycleModes: [Persistent]
+---
+# Source: holdfast/templates/80-backups.yaml
+# The pod of each backup, restore and pruning. The controller sets its arguments and volumes.
+apiVersion: v1
+kind: PodTemplate
+metadata:
+  name: holdfast-mover
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+template:
+  metadata:
+    labels: {"app.kubernetes.io/component":"mover","app.kubernetes.io/name":"holdfast"}
+    annotations: {}
+  spec:
+    restartPolicy: Never
+    # The mover may be killed at any point.
+    terminationGracePeriodSeconds: 1
+    automountServiceAccountToken: false
+    enableServiceLinks: false
+    imagePullSecrets: []
+    nodeSelector: {"kubernetes.io/os":"linux"}
+    tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"}]
+    securityContext:
+      runAsNonRoot: true
+      runAsUser: 65532
+      runAsGroup: 65532
+      fsGroup: 65532
+      fsGroupChangePolicy: OnRootMismatch
+      seccompProfile: {type: RuntimeDefault}
+    volumes: [{name: certificate}, {name: secret}]
+    containers:
+    - name: mover
+      image: localhost/holdfast:0.3.0
+      imagePullPolicy: IfNotPresent
+      terminationMessagePolicy: FallbackToLogsOnError
+      command: [/usr/bin/holdfast, --credentials=/certificate/credentials.pem, backup]
+      env:
+      - {name: HOLDFAST_BACKUP_KEY_FILE, value: /secret/key}
+      # Keep its memory from growing with the node's cores.
+      - {name: RAYON_NUM_THREADS, value: "2"}
+      - {name: MALLOC_ARENA_MAX, value: "2"}
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
+      volumeMounts: [{name: certificate, mountPath: /certificate, readOnly: true}, {name: secret, mountPath: /secret, readOnly: true}]

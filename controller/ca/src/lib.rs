@@ -54,8 +54,9 @@ const WATCH_TIMEOUT_SECONDS: u32 = 30;
 /// Attempts after write conflicts.
 const ATTEMPTS: usize = 20;
 
+/// Why the CA cannot be loaded or used.
 #[derive(Debug, Error)]
-enum CaError {
+pub enum CaError {
     #[error(transparent)]
     Kubernetes(#[from] kube::Error),
     #[error(transparent)]
@@ -84,6 +85,26 @@ pub async fn run(kubernetes: Client, namespace: String, own: Credentials, failov
         }
     };
     tokio::join!(renewing, answer_all(&signer));
+}
+
+/// Issues a key and a certificate (PEM) for a Job. They are not renewed.
+///
+/// # Errors
+/// If there is no CA yet, or it cannot be read.
+pub async fn issue(
+    kubernetes: Client,
+    namespace: String,
+    subject: Subject,
+) -> Result<String, CaError> {
+    let signer = Signer {
+        kubernetes,
+        namespace,
+        own: Credentials::default(),
+        failover: Credentials::default(),
+    };
+    let Stored { cluster, ca } =
+        signer.load().await?.ok_or_else(|| CaError::Content("no node has registered".into()))?;
+    Ok(ca.issue(cluster, subject)?)
 }
 
 async fn answer_all(signer: &Signer) {

@@ -32,9 +32,8 @@ impl Scrape {
     /// Scrapes the cluster. `known` is the `cluster` of the previous scrape.
     pub async fn take(client: &Client, known: Arc<GetClusterResponse>) -> Self {
         let leader = client.with_deadline(LEADER_TIMEOUT);
-        let (cluster, snapshots) =
-            tokio::join!(leader.get_cluster(), leader.list_snapshots(0, "", ""));
-        let snapshots = snapshots.map(|page| page.snapshots).unwrap_or_default();
+        let (cluster, snapshots) = tokio::join!(leader.get_cluster(), leader.all_snapshots(""));
+        let snapshots = snapshots.unwrap_or_default();
         let (cluster, has_leader) = match cluster {
             Ok(cluster) => (Arc::new(cluster), true),
             Err(error) => {

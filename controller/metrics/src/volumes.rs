@@ -44,6 +44,14 @@ pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
     text.each("volume_replicas_in_sync", help, volumes, |volume| health::in_sync(volume));
     let help = "Whether all I/O fails until the volume is attached again.";
     text.each("volume_failed", help, volumes, |volume| u8::from(volume.failed));
+    let help = "When the snapshot of the last good backup was taken; 0 if there is none.";
+    text.each("volume_last_backup_timestamp_seconds", help, volumes, |volume| {
+        volume.backup_unix_ms / 1000
+    });
+    let help = "When the next backup becomes overdue; 0 if no schedule selects the volume.";
+    text.each("volume_backup_due_timestamp_seconds", help, volumes, |volume| {
+        volume.backup_due_unix_ms / 1000
+    });
 }
 
 /// Writes the metrics that come from the nodes.

@@ -48,7 +48,8 @@ export function verdict(state) {
   const reason = ({ health, text, next }) => h(`li.${TONES[health]}`, capital(text), next && h("small", withCode(capital(next))));
   return h(`div.verdict.${tone}`,
     h("svg", { viewBox: "0 0 24 24", "aria-hidden": true }, h("path", { d: SIGNS[tone] })),
-    h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason))));
+    h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason)),
+      isVerified(state) && state.overview.backups.map((line) => h("small", withCode(capital(line))))));
 }
 
 function disk(node, pool) {

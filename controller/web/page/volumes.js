@@ -108,6 +108,8 @@ function charts(state) {
       : empty("No data yet. Statistics are collected while the volume is attached."));
 }
 
+const backup = ({ backup_unix_ms: at }) => (at ? `backed up ${duration(Math.max(Date.now() - at, 0) / 1e3)} ago` : "no backup");
+
 export function detail(state, id) {
   const volume = state.byId.get(id);
   if (!volume) return empty("There is no such volume. It may have been deleted.");
@@ -115,7 +117,7 @@ export function detail(state, id) {
   return [
     h("section",
       h("div.head",
-        h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${id}`)),
+        h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${backup(volume)} · ${id}`)),
         h("div.buttons", [expand, snapshot, revert, move].map((action) => action(state, volume)))),
       matrix(state, [volume], true)),
     charts(state),

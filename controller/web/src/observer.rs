@@ -157,7 +157,7 @@ impl Observer {
         let leader = seen.cluster.nodes.iter().find(|node| node.node == seen.cluster.leader);
         self.cluster.set_leader(leader.and_then(|node| node.control_address.parse().ok()));
         let (cluster, listed) =
-            tokio::try_join!(self.cluster.get_cluster(), self.cluster.list_snapshots(0, "", ""))?;
-        Ok(Inventory::new(basis, cluster.volumes, &listed.snapshots))
+            tokio::try_join!(self.cluster.get_cluster(), self.cluster.all_snapshots(""))?;
+        Ok(Inventory::new(basis, cluster.volumes, &listed))
     }
 }

@@ -31,6 +31,7 @@ pub fn overview(seen: &Observation, verdict: &Verdict) -> Value {
     let mut overview = json!({"health": verdict.health, "confirmed": seen.leader_error.is_none()});
     overview["reasons"] = reasons.collect();
     overview["nodes"] = nodes.into_iter().map(|one| node(one, seen, verdict)).collect();
+    overview["backups"] = health::describe_backups(seen).into();
     overview["tasks"] = seen.progress.iter().map(task).collect();
     overview
 }
@@ -88,6 +89,8 @@ struct Row<'a> {
     attached_node: u64,
     desired: u32,
     in_sync: usize,
+    /// 0: never.
+    backup_unix_ms: u64,
     /// Any problem other than missing replicas.
     trouble: Option<&'static str>,
     replicas: Vec<Cell<'a>>,
@@ -125,6 +128,7 @@ fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
         attached_node: volume.attached_node,
         desired: volume.repl,
         in_sync: in_sync(volume),
+        backup_unix_ms: volume.backup_unix_ms,
         trouble: trouble
             .filter(|it| !matches!(it, Condition::UnderReplicated | Condition::TooFewNodes))
             .map(|it| it.cause().symptom),

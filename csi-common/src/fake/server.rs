@@ -182,6 +182,7 @@ impl Control for FakeControl {
         match request.source {
             Some(Source::SourceSnapshotId(id)) => volume.source_snapshot_id = id,
             Some(Source::SourceVolumeId(id)) => volume.source_volume_id = id,
+            Some(Source::SourceBackupBytes(_)) => volume.importing = true,
             None => {}
         }
         Ok(Response::new(volume.clone()))

@@ -80,7 +80,7 @@ impl State {
     /// `source`.
     pub(super) fn check_source(&self, source: Option<&Source>, size: u64) -> Result<(), Status> {
         let least = match source {
-            None => return Ok(()),
+            None | Some(Source::SourceBackupBytes(_)) => return Ok(()),
             Some(Source::SourceSnapshotId(id)) => {
                 self.snapshots.get(id).ok_or_else(|| no_snapshot(id))?.size_bytes
             }

@@ -52,6 +52,9 @@ snapshots:
   groups: false
   # With snapshots, lets backup tools ask for changed blocks. Requires the CRD of cbt.storage.k8s.io/v1beta1.
   metadata: false
+backups:
+  # Adds the definitions of targets, schedules and restores (docs/backup.md), and lets the controllers start Jobs in this namespace.
+  enabled: true
 volumeAttributesClasses:
   # Adds classes that change a volume's replica count or pool class. Requires Kubernetes 1.34.
   enabled: false
@@ -145,6 +148,8 @@ resources:
   nodeSidecars: {requests: {cpu: 1m, memory: 16Mi}}
   controller: {requests: {cpu: 10m, memory: 32Mi}}
   controllerSidecars: {requests: {cpu: 10m, memory: 32Mi}}
+  # The Jobs of backups and restores.
+  mover: {requests: {cpu: 100m, memory: 256Mi}}
 
 # Images of the Kubernetes CSI sidecars.
 sidecars:

@@ -165,3 +165,17 @@ tests:
     eval_time: 30m
     exp_samples:
     - {value: 1, labels: '{alertname="HoldfastMetricsAbsent"}'}
+
+- name: backups
+  interval: 1m
+  input_series:
+  - {series: 'holdfast_cluster_up', values: 1+0x30}
+  - {series: 'holdfast_volume_backup_due_timestamp_seconds{volume="late",pod="a"}', values: 60+0x30}
+  - {series: 'holdfast_volume_backup_due_timestamp_seconds{volume="late",pod="b"}', values: 60+0x30}
+  - {series: 'holdfast_volume_backup_due_timestamp_seconds{volume="regular"}', values: 120+60x30}
+  - {series: 'holdfast_volume_backup_due_timestamp_seconds{volume="unscheduled"}', values: 0+0x30}
+  promql_expr_test:
+  - expr: *firing
+    eval_time: 20m
+    exp_samples:
+    - {value: 1, labels: '{alertname="HoldfastBackupOverdue",volume="late"}'}

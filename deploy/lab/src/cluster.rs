@@ -49,6 +49,8 @@ pub struct Plan {
     pub rebalance_after_seconds: Option<u64>,
     /// Whether the nodes run without TLS, to measure its cost.
     pub plain: bool,
+    /// The directory of the programs, if not that of this build.
+    pub programs: Option<PathBuf>,
 }
 
 impl Plan {
@@ -68,6 +70,7 @@ impl Plan {
             replace_after_seconds: None,
             rebalance_after_seconds: None,
             plain: false,
+            programs: None,
         }
     }
 
@@ -140,7 +143,7 @@ impl Lab {
         let controller_node = (1..=plan.nodes).rev().find(|node| !plan.machines.contains(node));
         let controller_node = controller_node
             .context("--machines: at least one node must run outside a virtual machine")?;
-        let programs = daemons::programs()?;
+        let programs = plan.programs.clone().map_or_else(daemons::programs, Ok)?;
         let layout = Registry::default().claim(&plan.dir)?;
         fs::create_dir_all(&plan.dir)?;
         let mut state = State {

@@ -1,18 +1,19 @@
-//! The commands of docs/recovery.md, for tests that run them as they are written.
+//! The commands of docs/recovery.md and docs/backup.md, for tests that run them as they are written.
 
 use anyhow::{Context as _, Result, ensure};
 use std::fs;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-const RUNBOOK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/recovery.md");
+const DOCUMENTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs");
 
 /// The `sh` block number `index`, counted from 0, under the heading `section`.
 ///
 /// # Errors
 /// If there is no such block.
 pub fn block(section: &str, index: usize) -> Result<String> {
-    let runbook = fs::read_to_string(RUNBOOK).context(RUNBOOK)?;
+    let read = |name| fs::read_to_string(format!("{DOCUMENTS}/{name}")).context(name);
+    let runbook = read("recovery.md")? + &read("backup.md")?;
     let text = runbook.split("\n## ").find(|text| text.lines().next() == Some(section));
     let block = text.and_then(|text| text.split("```sh\n").nth(index + 1)?.split("```").next());
     Ok(block.with_context(|| format!("the runbook has no block {index} in {section:?}"))?.into())

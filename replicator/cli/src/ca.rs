@@ -47,6 +47,9 @@ pub struct SubjectOptions {
     /// A user or program with read-only access.
     #[arg(long)]
     observer: bool,
+    /// A data mover for `holdfast backup upload`, which may only read snapshots.
+    #[arg(long)]
+    mover: bool,
 }
 
 impl SubjectOptions {
@@ -57,6 +60,7 @@ impl SubjectOptions {
             Self { failover: true, .. } => Subject::Failover,
             Self { scraper: true, .. } => Subject::Scraper,
             Self { administrator: true, .. } => Subject::Administrator,
+            Self { mover: true, .. } => Subject::Mover,
             _ => Subject::Observer,
         }
     }

@@ -74,6 +74,11 @@ enum Command {
     /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Create, list, restore, check and delete backups in S3 or a directory.
+    ///
+    /// The data pass through this machine. A target is a restic repository, so restic can restore it too.
+    #[command(subcommand)]
+    Backup(crate::backups::BackupCommand),
     /// Show the space that volumes and snapshots use and share.
     ///
     /// The figures are for one replica. Shared space is freed when its last user is deleted.
@@ -166,6 +171,7 @@ pub async fn run() -> Result<ExitCode> {
         Command::Volume(VolumeCommands::Transfer(command)) => {
             transfer::run(&options, command, output).await
         }
+        Command::Backup(command) => crate::backups::run(options, command, output).await,
         Command::Why(arguments) => why::why(&options, arguments, output).await,
         Command::Support(arguments) => support::support(&options, arguments, output).await,
 

@@ -8,6 +8,7 @@
 
 mod adopt;
 mod archive;
+mod backups;
 pub mod bench;
 mod ca;
 mod cluster;
@@ -56,14 +57,25 @@ use tracing_subscriber::EnvFilter;
 /// Sets up logging (filtered by `HOLDFAST_LOG`), runs `program`, and prints its error, if any, to
 /// standard error. Returns the exit status.
 pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
-    let filter = EnvFilter::try_from_env("HOLDFAST_LOG").unwrap_or_else(|_| EnvFilter::new("warn"));
-    tracing_subscriber::fmt().with_env_filter(filter).with_writer(io::stderr).init();
+    let filter = EnvFilter::try_from_env("HOLDFAST_LOG")
+        .unwrap_or_else(|_| EnvFilter::new("warn,rustic_core=off"));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
+        .with_writer(io::stderr)
+        .init();
     match program.await {
         Ok(status) => status,
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("holdfast: {error:#}");
-            ExitCode::FAILURE
+            match error.downcast_ref() {
+                Some(backup::Error::Invalid { .. }) => client::backup::EXIT_INVALID.into(),
+                Some(backup::Error::MissedChanges { .. }) => {
+                    client::backup::EXIT_MISSED_CHANGES.into()
+                }
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }

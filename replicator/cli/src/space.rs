@@ -41,7 +41,7 @@ pub async fn space(target: &Target, volume: Option<String>, output: Output) -> R
         }
     };
     let mut snapshots = BTreeMap::<_, Vec<Snapshot>>::new();
-    for snapshot in client.list_snapshots(0, "", &only).await?.snapshots {
+    for snapshot in client.all_snapshots(&only).await? {
         snapshots.entry(snapshot.volume_id.clone()).or_default().push(snapshot);
     }
     let space = measure(target).await?;

@@ -82,6 +82,7 @@ fn document(seen: &Observation, verdict: &Verdict) -> Value {
     let mut all = status_json(&seen.cluster);
     all["health"] = json!(verdict.health);
     all["reasons"] = json!(verdict.reasons);
+    all["backups"] = json!(seen.cluster.backups);
     all["progress"] = json!(seen.progress);
     all["volume_count"] = json!(seen.cluster.volume_count);
     all["unix_ms"] = json!(seen.unix_ms);
@@ -94,6 +95,7 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
         headline(seen, verdict),
         nodes(seen, verdict),
         crate::upgrade::summary(&seen.cluster),
+        health::describe_backups(seen).join("\n"),
         volumes(seen),
         events(seen),
     ];

@@ -6,7 +6,6 @@
 //!
 //! The pod presents its node's certificate, as it does for every other command.
 
-use crate::kubectl::Kubectl;
 use crate::remote;
 use crate::target::TargetOptions;
 use anyhow::{Context as _, Result};
@@ -18,11 +17,15 @@ use tempfile::TempDir;
 use tokio::io::{self, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
-/// Returns a client of the leader, which works for as long as the returned directory exists.
+/// Returns a client that runs in this process. On Kubernetes, it works for as long as the returned
+/// directory exists.
 ///
 /// # Errors
 /// If no pod can reach the leader.
-pub async fn open(kubectl: Kubectl, options: &TargetOptions) -> Result<(Client, TempDir)> {
+pub async fn connect(options: &TargetOptions) -> Result<(Client, Option<TempDir>)> {
+    let Some(kubectl) = options.kubernetes()? else {
+        return Ok((options.connect().await?.client(), None));
+    };
     let (namespace, pod) = remote::connected_pod(&kubectl, options).await?;
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     let directory = tempfile::Builder::new().prefix("holdfast-").permissions(private).tempdir()?;
@@ -39,7 +42,7 @@ pub async fn open(kubectl: Kubectl, options: &TargetOptions) -> Result<(Client, 
     });
     let timeout = options.timeout.map_or(client::DEFAULT_DEADLINE, core::time::Duration::from_secs);
     let client = Client::of(vec![Endpoint::Unix(socket)]).without_redirects();
-    Ok((client.with_deadline(timeout), directory))
+    Ok((client.with_deadline(timeout).for_images(), Some(directory)))
 }
 
 /// kubectl ends when the connection is closed, also if this process is killed.

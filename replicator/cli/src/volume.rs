@@ -399,6 +399,7 @@ fn show_scrub(found: &CompareReplicasResponse, id: &str, output: Output) -> Resu
 fn state_name(volume: &Volume) -> &'static str {
     match volume.state() {
         VolumeState::Attached if volume.failed => "failed",
+        _ if volume.importing && !volume.restored_from.is_empty() => "restoring",
         _ if volume.importing => "importing",
         state => state.name(),
     }

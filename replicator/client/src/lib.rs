@@ -5,6 +5,7 @@
 //! error into a success, and never wait without a bound.
 #![forbid(unsafe_code)]
 
+pub mod backup;
 pub mod ca_rotation;
 mod calls;
 mod deadline;

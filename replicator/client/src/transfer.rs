@@ -2,13 +2,16 @@
 
 use crate::api::import_request::Part;
 use crate::api::transfer_client::TransferClient;
-use crate::api::{ExportRequest, ExportResponse, ImportBegin, ImportRequest, Volume};
+use crate::api::{
+    DescribeSnapshotRequest, DescribeSnapshotResponse, ExportRequest, ExportResponse, ImageChunk,
+    ImportBegin, ImportRequest, ReadSnapshotRequest, RecordBackupRequest, RestoreBegin, Volume,
+};
 use crate::route::Scope;
 use crate::{Client, Error};
 use core::time::Duration;
 use tokio::sync::mpsc;
-use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 pub use tonic::Status;
 use tonic::Streaming;
 
@@ -39,13 +42,76 @@ impl Client {
         begin: &ImportBegin,
     ) -> Result<(mpsc::Sender<Part>, Streaming<Volume>), Error> {
         let attempt = |channel, left| async move {
-            let (sender, rest) = mpsc::channel(QUEUE);
-            let parts =
-                tokio_stream::once(Part::Begin(begin.clone())).chain(ReceiverStream::new(rest));
-            let request = self.request(parts.map(|part| ImportRequest { part: Some(part) }), left);
-            let response = TransferClient::new(channel).import_image(request).await?;
+            let (sender, parts) = parts(Part::Begin(begin.clone()));
+            let response =
+                TransferClient::new(channel).import_image(self.request(parts, left)).await?;
             Ok(response.map(|response| (sender, response)))
         };
         self.call("ImportImage", Scope::Leader, Duration::ZERO, attempt).await
     }
+
+    /// Like [`Self::import_image`], for a backup.
+    ///
+    /// # Errors
+    /// INVALID_ARGUMENT if the volume is complete.
+    pub async fn restore_volume(
+        &self,
+        begin: &RestoreBegin,
+    ) -> Result<(mpsc::Sender<Part>, Streaming<Volume>), Error> {
+        let attempt = |channel, left| async move {
+            let (sender, parts) = parts(Part::Restore(begin.clone()));
+            let response =
+                TransferClient::new(channel).restore_volume(self.request(parts, left)).await?;
+            Ok(response.map(|response| (sender, response)))
+        };
+        self.call("RestoreVolume", Scope::Leader, Duration::ZERO, attempt).await
+    }
+
+    /// Returns a snapshot with its volume and wrapped key.
+    ///
+    /// # Errors
+    /// NOT_FOUND.
+    pub async fn describe_snapshot(
+        &self,
+        request: &DescribeSnapshotRequest,
+    ) -> Result<DescribeSnapshotResponse, Error> {
+        let attempt = |channel, left| async move {
+            TransferClient::new(channel)
+                .describe_snapshot(self.request(request.clone(), left))
+                .await
+        };
+        self.call("DescribeSnapshot", Scope::Leader, Duration::ZERO, attempt).await
+    }
+
+    /// Starts to read regions of a snapshot, as they are stored.
+    ///
+    /// # Errors
+    /// NOT_FOUND.
+    pub async fn read_snapshot(
+        &self,
+        request: &ReadSnapshotRequest,
+    ) -> Result<Streaming<ImageChunk>, Error> {
+        let attempt = |channel, left| async move {
+            TransferClient::new(channel).read_snapshot(self.request(request.clone(), left)).await
+        };
+        self.call("ReadSnapshot", Scope::Leader, Duration::ZERO, attempt).await
+    }
+
+    /// Records when a volume was backed up, or when it should be.
+    ///
+    /// # Errors
+    /// NOT_FOUND.
+    pub async fn record_backup(&self, request: &RecordBackupRequest) -> Result<(), Error> {
+        let attempt = |channel, left| async move {
+            TransferClient::new(channel).record_backup(self.request(request.clone(), left)).await
+        };
+        self.call("RecordBackup", Scope::Leader, Duration::ZERO, attempt).await.map(drop)
+    }
+}
+
+/// A stream of `first`, and of all that is sent afterwards.
+fn parts(first: Part) -> (mpsc::Sender<Part>, impl Stream<Item = ImportRequest>) {
+    let (sender, rest) = mpsc::channel(QUEUE);
+    let parts = tokio_stream::once(first).chain(ReceiverStream::new(rest));
+    (sender, parts.map(|part| ImportRequest { part: Some(part) }))
 }

@@ -74,7 +74,8 @@ pub(crate) async fn on_disk<T: Send + 'static>(
 }
 
 /// SHA-256, as 64 hexadecimal digits.
-pub(crate) fn digest(bytes: &[u8]) -> String {
+#[must_use]
+pub fn digest(bytes: &[u8]) -> String {
     ring::digest::digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

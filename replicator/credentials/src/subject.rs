@@ -3,7 +3,7 @@
 use core::fmt;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, NodeId};
+use types::{ClusterId, NodeId, VolumeId};
 
 /// The domain of all names. `.internal` cannot be registered publicly.
 const DOMAIN: &str = "holdfast.internal";
@@ -29,6 +29,10 @@ pub enum Subject {
     Administrator,
     /// A user or program with read-only access.
     Observer,
+    /// The data mover of a backup. It may only read snapshots.
+    Mover,
+    /// The data mover of a restore. It may only write this volume, until that is complete.
+    Restorer(VolumeId),
 }
 
 impl fmt::Display for Subject {
@@ -40,6 +44,8 @@ impl fmt::Display for Subject {
             Self::Scraper => f.write_str("a metrics scraper"),
             Self::Administrator => f.write_str("an administrator"),
             Self::Observer => f.write_str("an observer"),
+            Self::Mover => f.write_str("a data mover"),
+            Self::Restorer(volume) => write!(f, "the restore of {volume}"),
         }
     }
 }
@@ -55,6 +61,8 @@ impl Subject {
             Self::Scraper => vec!["scraper".to_owned()],
             Self::Administrator => vec!["administrator".to_owned()],
             Self::Observer => vec!["observer".to_owned()],
+            Self::Mover => vec!["mover".to_owned()],
+            Self::Restorer(volume) => vec![format!("restorer-{volume}")],
         };
         let names = labels.into_iter().map(|label| format!("{label}.{cluster}.{DOMAIN}"));
         names.chain((self == Self::Controller).then(|| METRICS_NAME.to_owned())).collect()
@@ -71,6 +79,10 @@ impl Subject {
                 "scraper" => Self::Scraper,
                 "administrator" => Self::Administrator,
                 "observer" => Self::Observer,
+                "mover" => Self::Mover,
+                _ if let Some(volume) = label.strip_prefix("restorer-") => {
+                    Self::Restorer(volume.parse().ok()?)
+                }
                 _ => {
                     let number = label.strip_prefix(ANY)?.strip_prefix('-')?;
                     let node = NodeId(number.parse().ok().filter(|number| *number > 0)?);

@@ -233,9 +233,9 @@ conditions! {
          pool file is not affected, but a sparse one soon cannot grow.",
         "Free up space on that filesystem on NODE, for example logs or unused container images. \
          Do not delete Holdfast's files.";
-    ImportInterrupted, Degraded, "an import did not finish",
-        "The node that received the image stopped. The volume is incomplete and cannot be used.",
-        "Run `holdfast volume import` again with the same name, or `holdfast volume delete VOLUME`.";
+    ImportInterrupted, Degraded, "an import or restore did not finish",
+        "No data are arriving. The volume is incomplete and cannot be used.",
+        "Repeat the command, see the Events of the claim, or run `holdfast volume delete VOLUME`.";
     PoolNearlyFull, Degraded, "a pool is nearly full",
         "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
         "Add a disk, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \

@@ -6,6 +6,7 @@
 //! anything in a cluster.
 #![forbid(unsafe_code)]
 
+mod backups;
 pub mod binding;
 mod cause;
 mod condition;
@@ -26,6 +27,7 @@ mod troubleshooting;
 mod verdict;
 pub mod why;
 
+pub use backups::describe_backups;
 pub use cause::Cause;
 pub use condition::{Condition, Health};
 pub use observation::{Observation, Progress, in_sync, label, size, used_percent};

@@ -2,6 +2,7 @@
 //! epoch or version that its proposer saw, and is refused with a typed reason if the state has
 //! moved on (R1).
 
+use crate::backup::Restore;
 use crate::codec::{self, CodecError, present};
 use crate::constraints::{Constraints, Segment};
 use crate::failover::FailoverStep;
@@ -455,6 +456,10 @@ pub enum Command {
     },
     /// Raises the cluster version, if all members support it (R33).
     FinalizeUpgrade { version: ClusterVersion },
+    /// Updates [`Volume::backups`]. The time of the last backup never goes back.
+    RecordBackup { volume: VolumeId, last_unix_ms: u64, due_unix_ms: Option<u64> },
+    /// Records how far the engine of `epoch` has restored a backup into a volume that is being populated.
+    RecordRestore { volume: VolumeId, epoch: Epoch, restore: Restore },
 }
 
 impl Command {
@@ -462,7 +467,10 @@ impl Command {
     /// version it must not enter the log, where older members could not apply it (R33).
     #[must_use]
     pub const fn since(&self) -> ClusterVersion {
-        ClusterVersion::FIRST
+        match self {
+            Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
+            _ => ClusterVersion::FIRST,
+        }
     }
 
     /// Decodes a log entry into the time of its proposal, in Unix milliseconds, and its command.

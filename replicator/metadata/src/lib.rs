@@ -8,6 +8,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod backup;
 mod catalog;
 mod codec;
 mod command;
@@ -30,6 +31,7 @@ mod version;
 mod words;
 
 pub use apply::{Applied, Changed, orphaned_by_salvage};
+pub use backup::{BackupTimes, Restore};
 pub use catalog::{Amendment, Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
 pub use command::{Adoption, Command, FoundReplica, NewReplica};

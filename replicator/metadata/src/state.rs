@@ -1,5 +1,6 @@
 //! The replicated state of the cluster. It is identical on all nodes at the same applied index.
 
+use crate::backup::{BackupTimes, Restore};
 use crate::codec::{self, CodecError};
 use crate::constraints::Constraints;
 use crate::event::Event;
@@ -270,6 +271,11 @@ pub struct Volume {
     pub last_written: Epoch,
     /// The latest revert.
     pub revert: Option<Revert>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backups: Option<BackupTimes>,
+    /// It stays when the restore is complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore: Option<Restore>,
 }
 
 /// The return of a volume to one of its snapshots.

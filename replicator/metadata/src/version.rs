@@ -17,6 +17,8 @@ pub struct ClusterVersion(pub u32);
 impl ClusterVersion {
     /// That of release 0.2.0. A new cluster starts with it, so that its first log is the same in all builds.
     pub const FIRST: Self = Self(1);
+    /// That of release 0.3.0, which records backups and restores.
+    pub const BACKUPS: Self = Self(2);
 }
 
 impl Default for ClusterVersion {
@@ -52,7 +54,7 @@ pub struct UnsupportedVersion {
 
 impl Versions {
     /// Those of this build.
-    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(1) };
+    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(2) };
 
     #[must_use]
     pub fn contains(self, version: ClusterVersion) -> bool {

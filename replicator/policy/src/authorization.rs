@@ -61,6 +61,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::ShrinkIsr { volume, epoch, .. }
         | Command::GrowIsr { volume, epoch, .. }
         | Command::Reverted { volume, epoch, .. }
+        | Command::RecordRestore { volume, epoch, .. }
         | Command::Populated { volume, epoch } => only_attached(volume, epoch),
         Command::SnapshotTaken { snapshot, epoch, .. } => {
             only_attached(&state.snapshots.get(snapshot)?.volume, epoch)

@@ -14,7 +14,7 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::NamedService;
-use types::{ErrorCode, NodeId};
+use types::{ErrorCode, NodeId, VolumeId};
 
 /// The one call that a removed node may still make, which is how it learns of its removal.
 const ALLOWED_AFTER_REMOVAL: &str = "/GetCluster";
@@ -31,6 +31,11 @@ pub enum Caller {
 }
 
 impl Caller {
+    /// Whether this caller, which may restore at all, may restore `volume`.
+    pub fn may_restore(self, volume: VolumeId) -> bool {
+        !matches!(self, Self::Known(Subject::Restorer(own)) if own != volume)
+    }
+
     /// Whether this caller may act on behalf of `node`.
     pub fn speaks_for(self, node: NodeId) -> bool {
         match self {
@@ -70,6 +75,7 @@ const CONTROLLER: &[&str] = &[
     "ModifyVolume",
     "MoveReplica",
     "RecordAction",
+    "RecordBackup",
     "RecordBinding",
     "ResizeDevice",
     "RevertVolume",
@@ -77,6 +83,10 @@ const CONTROLLER: &[&str] = &[
 ];
 /// Additional calls for the failover controller.
 const FAILOVER: &[&str] = &["FenceVolume", "RecordFailover", "RemoveNode"];
+/// All calls of a backup's data mover.
+const MOVER: &[&str] = &["DescribeSnapshot", "ListRanges", "ReadSnapshot"];
+/// All calls of a restore's data mover. See also [`Caller::may_restore`].
+const RESTORER: &[&str] = &["GetVolume", "RestoreVolume"];
 
 /// Whether `caller` may make the call at `path`, like `/holdfast.control.v1.Control/GetVolume`.
 fn may(caller: Caller, path: &str) -> bool {
@@ -90,6 +100,8 @@ fn may(caller: Caller, path: &str) -> bool {
         Caller::Known(Subject::Controller) => read_only_or(CONTROLLER),
         Caller::Known(Subject::Failover) => read_only_or(FAILOVER),
         Caller::Known(Subject::Observer) => read_only_or(&[]),
+        Caller::Known(Subject::Mover) => !peer && MOVER.contains(&call),
+        Caller::Known(Subject::Restorer(_)) => !peer && RESTORER.contains(&call),
         Caller::Known(Subject::Scraper) => false,
     }
 }
@@ -171,28 +183,49 @@ mod tests {
     #[test]
     fn each_role_may_make_only_its_calls() {
         use Subject::{Administrator, Controller, Failover, Observer, Scraper};
-        let all =
-            [Subject::Node(NodeId(3)), Administrator, Controller, Failover, Observer, Scraper];
+        let all = [
+            Subject::Node(NodeId(3)),
+            Administrator,
+            Controller,
+            Failover,
+            Observer,
+            Scraper,
+            Subject::Mover,
+            Subject::Restorer(VolumeId::default()),
+        ];
         // An x means allowed; the columns follow `all`.
         for (wanted, service, calls) in [
-            ("x-----", "Peer", "Raft Propose Heartbeat AwaitBarrier"),
-            ("x-----", "Peer", "TakeSnapshot FinishRevert RebuildOffline YieldVolume"),
-            ("xxxxx-", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
-            ("xxxxx-", "Control", "GetVolume ListVolumes GetAttachment GetSnapshot ListSnapshots"),
-            ("xxx---", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
-            ("xxx---", "Control", "RevertVolume CreateSnapshot DeleteSnapshot"),
-            ("xxx---", "Snapshots", "CreateGroupSnapshot DeleteGroupSnapshot ListRanges"),
-            ("xxxxx-", "Snapshots", "GetGroupSnapshot"),
-            ("xxx---", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
-            ("xx----", "Salvage", "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
-            ("xx----", "Control", "ReplaceDisk FinalizeUpgrade"),
-            ("xx----", "Pools", "AddPool RemovePool"),
-            ("xxx---", "Pools", "SetPoolMode"),
-            ("xx----", "Transfer", "ExportImage ImportImage"),
-            ("xx-x--", "Control", "RecordFailover RemoveNode"),
-            ("xx----", "Control", "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics"),
+            ("x-------", "Peer", "Raft Propose Heartbeat AwaitBarrier"),
+            ("x-------", "Peer", "TakeSnapshot FinishRevert RebuildOffline YieldVolume"),
+            ("xxxxx---", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
+            ("xxxxx---", "Control", "ListVolumes GetAttachment GetSnapshot ListSnapshots"),
+            ("xxx-----", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
+            ("xxx-----", "Control", "RevertVolume CreateSnapshot DeleteSnapshot"),
+            ("xxx-----", "Snapshots", "CreateGroupSnapshot DeleteGroupSnapshot"),
+            ("xxxxx--x", "Control", "GetVolume"),
+            ("xxx---x-", "Snapshots", "ListRanges"),
+            ("xx----x-", "Transfer", "DescribeSnapshot ReadSnapshot"),
+            ("xx-----x", "Transfer", "RestoreVolume"),
+            ("xxx-----", "Transfer", "RecordBackup"),
+            ("xxxxx---", "Snapshots", "GetGroupSnapshot"),
+            ("xxx-----", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             (
-                "------",
+                "xx------",
+                "Salvage",
+                "SyncCatalog PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan",
+            ),
+            ("xx------", "Control", "ReplaceDisk FinalizeUpgrade"),
+            ("xx------", "Pools", "AddPool RemovePool"),
+            ("xxx-----", "Pools", "SetPoolMode"),
+            ("xx------", "Transfer", "ExportImage ImportImage"),
+            ("xx-x----", "Control", "RecordFailover RemoveNode"),
+            (
+                "xx------",
+                "Control",
+                "AddNode ChangeKey CompareReplicas DetachVolume GetDiagnostics",
+            ),
+            (
+                "--------",
                 "Control",
                 "AttachVolume IsEmpty LiftLimits ReportDeadMounts Report SyncFilesystems",
             ),

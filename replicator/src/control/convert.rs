@@ -120,6 +120,10 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         group_exclusive: volume.constraints.exclusive,
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         importing: volume.is_importing(),
+        backup_unix_ms: volume.backups.unwrap_or_default().last_unix_ms,
+        backup_due_unix_ms: volume.backups.unwrap_or_default().due_unix_ms,
+        restored_from: volume.restore.map(|it| format!("{:016x}", it.backup)).unwrap_or_default(),
+        restored_bytes: volume.restore.map_or(0, |it| it.offset),
         source_snapshot_id: match volume.source {
             Some(Source::Snapshot(snapshot)) => snapshot.to_string(),
             Some(Source::Clone { .. } | Source::Image) | None => String::new(),

@@ -1,16 +1,16 @@
-//! Streams a snapshot to a client as an image. Only its allocated regions are read.
+//! Streams a snapshot to a client as an image of its allocated regions, or as it is stored.
 
 use super::node::Node;
 use super::snapshot_reader::SnapshotReader;
 use client::api::export_response::Part;
-use client::api::{ExportResponse, ImageEnd};
+use client::api::{ExportResponse, ImageChunk, ImageEnd};
 use client::image::chunks;
 use core::time::Duration;
 use encryption::{DataKey, SectorCipher};
 use metadata::Command;
 use tokio::sync::mpsc::Sender;
-use tonic::{Code, Status};
-use types::{BLOCK, Buf, BufMut, REGION, SnapshotId};
+use tonic::Status;
+use types::{Buf, REGION, SnapshotId, crc32c};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,33 +59,45 @@ impl Export<'_> {
         self.send(Part::End(ImageEnd { data_bytes })).await
     }
 
-    /// Reads the region at `offset`. The replicas may have different bad blocks, so a region that
-    /// none of them can read is put together block by block.
     async fn region(&self, reader: &mut SnapshotReader<'_>, offset: u64) -> Result<Buf, Status> {
-        match reader.read(offset, REGION as u32).await {
-            Err(status) if status.code() == Code::DataLoss => {}
-            read => return read,
-        }
-        let mut data = BufMut::zeroed(REGION as usize);
-        let offsets = (offset..).step_by(BLOCK as usize);
-        for (block, at) in data.as_mut_slice().chunks_mut(BLOCK as usize).zip(offsets) {
-            match reader.read(at, BLOCK as u32).await {
-                Ok(read) => block.copy_from_slice(read.as_slice()),
-                Err(status) if status.code() != Code::DataLoss => return Err(status),
-                Err(_) if self.skip_unreadable => self.send(Part::UnreadableOffset(at)).await?,
-                Err(_) => {
-                    return Err(Status::data_loss(format!(
-                        "no replica that is up can read the block at byte {at}; \
-                         --skip-unreadable exports such blocks as zeros"
-                    )));
-                }
+        let (data, unreadable) = reader.region(offset).await?;
+        for at in unreadable {
+            if !self.skip_unreadable {
+                return Err(Status::data_loss(format!(
+                    "no replica that is up can read the block at byte {at}; \
+                     --skip-unreadable exports such blocks as zeros"
+                )));
             }
+            self.send(Part::UnreadableOffset(at)).await?;
         }
-        Ok(data.freeze())
+        Ok(data)
     }
 
     async fn send(&self, part: Part) -> Result<(), Status> {
         let sent = self.responses.send(Ok(ExportResponse { part: Some(part) })).await;
         sent.map_err(|_| Status::cancelled("the client has disconnected"))
     }
+}
+
+/// Sends `regions` as they are stored, until the client disconnects.
+pub(super) async fn send_regions(
+    node: &Node,
+    snapshot: SnapshotId,
+    regions: Vec<u32>,
+    chunks: &Sender<Result<ImageChunk, Status>>,
+) -> Result<(), Status> {
+    let mut reader = SnapshotReader::new(node, snapshot);
+    for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
+        let (data, unreadable) = reader.region(offset).await?;
+        if let Some(at) = unreadable.first() {
+            return Err(Status::data_loss(format!(
+                "no replica that is up can read the block at byte {at}; run `holdfast status`"
+            )));
+        }
+        let data = data.as_slice().to_vec();
+        if chunks.send(Ok(ImageChunk { offset, crc32c: crc32c(&data), data })).await.is_err() {
+            break;
+        }
+    }
+    Ok(())
 }

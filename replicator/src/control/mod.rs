@@ -28,6 +28,7 @@ mod keys;
 mod leader;
 mod leader_transfer;
 mod membership;
+mod new_cluster;
 mod node;
 mod node_names;
 mod notices;
@@ -264,6 +265,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
 
     recovery::check_log_against_pool(&node).await;
     let mut tasks = JoinSet::new();
+    tasks.spawn(new_cluster::finalize(Arc::clone(&node)));
     tasks.spawn(recovery::watch_generation(Arc::clone(&node)));
     tasks.spawn(recovery::rejoin_when_suspended(Arc::clone(&node)));
     tasks.spawn(node.transport.clone().run(outbound));

@@ -9,8 +9,10 @@ use policy::snapshot::readable_replicas;
 use std::collections::BTreeMap;
 use std::io;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
-use types::{Buf, Epoch, ErrorCode, NodeId, ReplicaId, SnapshotId, VolumeId, crc32c};
+use tonic::{Code, Status};
+use types::{
+    BLOCK, Buf, BufMut, Epoch, ErrorCode, NodeId, REGION, ReplicaId, SnapshotId, VolumeId, crc32c,
+};
 use wire::{Frame, Hello, Reply, Request, Role, WireError};
 
 /// The next replica is tried if one does not reply for this long.
@@ -60,8 +62,27 @@ impl<'n> SnapshotReader<'n> {
         self.ask(&request, accept).await
     }
 
+    /// Reads the region at `offset`, and lists the blocks that are zeros in it because they are
+    /// unreadable. The replicas may have different bad blocks, so it may be put together from several.
+    pub async fn region(&mut self, offset: u64) -> Result<(Buf, Vec<u64>), Status> {
+        match self.read(offset, REGION as u32).await {
+            Err(status) if status.code() == Code::DataLoss => {}
+            read => return Ok((read?, Vec::new())),
+        }
+        let (mut data, mut unreadable) = (BufMut::zeroed(REGION as usize), Vec::new());
+        let offsets = (offset..).step_by(BLOCK as usize);
+        for (block, at) in data.as_mut_slice().chunks_mut(BLOCK as usize).zip(offsets) {
+            match self.read(at, BLOCK as u32).await {
+                Ok(read) => block.copy_from_slice(read.as_slice()),
+                Err(status) if status.code() == Code::DataLoss => unreadable.push(at),
+                Err(status) => return Err(status),
+            }
+        }
+        Ok((data.freeze(), unreadable))
+    }
+
     /// Reads `len` bytes; DATA_LOSS if they are corrupt or unreadable on every replica that is up.
-    pub async fn read(&mut self, offset: u64, len: u32) -> Result<Buf, Status> {
+    async fn read(&mut self, offset: u64, len: u32) -> Result<Buf, Status> {
         let accept = |reply| match reply {
             Reply::Data { data, crc }
                 if data.len() == len as usize && crc32c(data.as_slice()) == crc =>

@@ -51,13 +51,9 @@ struct Database {
 
 impl Database {
     async fn start(programs: &Path) -> Self {
-        let lab = e2e::lab(3).await.unwrap();
-        lab.install(programs).unwrap();
-        for node in 1..=3 {
-            lab.kill(node).unwrap();
-            lab.start(node).unwrap();
-        }
-        lab.wait_ready(1..=3).await.unwrap();
+        let lab = e2e::lab_with(lab::Plan { programs: Some(programs.into()), ..e2e::plan(3) })
+            .await
+            .unwrap();
         let layout = &lab.layout;
         let kubelet =
             Kubelet::new(layout, lab.controller_node).with_secret(&[("passphrase", PASSPHRASE)]);
@@ -243,8 +239,14 @@ async fn divergence_is_reported_and_blocks_finalizing() {
         async || Ok(lab::exec::run("sh", &["-c", &status])?.contains("differ from the leader's"));
     eventually("status reports the divergence", reported).await.unwrap();
 
-    let refused =
-        db.lab.client(1).unwrap().finalize_upgrade(2, false).await.unwrap_err().to_string();
+    let refused = db
+        .lab
+        .client(1)
+        .unwrap()
+        .finalize_upgrade(metadata::Versions::SUPPORTED.newest.0 + 1, false)
+        .await
+        .unwrap_err()
+        .to_string();
     assert!(refused.contains("differ from the leader's"), "{refused}");
 
     db.stop(3);

@@ -15,9 +15,12 @@ use uuid::Uuid;
 
 impl World {
     /// The versions that a starting daemon supports (R33). In half of the clusters, each start installs
-    /// this release or the next at random, until a leader proposes to finalize the upgrade.
+    /// the previous release or this one at random, until a leader proposes to finalize the upgrade.
     fn installed_release(&self, process: EngineInstance) -> Versions {
-        let old = Versions::SUPPORTED;
+        let old = Versions {
+            newest: ClusterVersion(Versions::SUPPORTED.newest.0 - 1),
+            ..Versions::SUPPORTED
+        };
         let upgraded = self.cluster.as_bytes()[15].is_multiple_of(2)
             && !process.as_bytes()[15].is_multiple_of(3);
         let newest =

@@ -28,7 +28,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "command constraints event failover group history key node outcome placement state table version words",
+        "backup command constraints event failover group history key node outcome placement state table version words",
     ),
     (
         "replicator/metadata/src/driver",

@@ -147,6 +147,13 @@ groups:
     annotations:
       summary: The {{ $labels.certificate }} certificate on {{ $labels.node }} expires soon.
       description: Other nodes reject the node once it has expired. See docs/security.md for how it is renewed.
+  - alert: HoldfastBackupOverdue
+    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_backup_due_timestamp_seconds > 0) < time()
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Volume {{ $labels.volume }} has missed a scheduled backup.
+      description: Run `kubectl get backupschedules` to see the error.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_cluster_up)
     for: 5m

@@ -112,6 +112,7 @@ spec:
         - --replicators=$(HOST_IP)
         - --ca-namespace={{ .Release.Namespace }}
         - --failover=on
+        - --backups={{ ternary "on" "off" .Values.backups.enabled }}
         - --node-name=$(NODE_NAME)
         - --metrics=[::]:7427
         - --metrics-scheme={{ .Values.monitoring.scheme }}

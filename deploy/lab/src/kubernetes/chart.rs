@@ -22,6 +22,7 @@ const FILES: &[(&str, &str)] = embed![
     "templates/50-snapshots.yaml",
     "templates/60-attributes.yaml",
     "templates/70-monitoring.yaml",
+    "templates/80-backups.yaml",
     "templates/NOTES.txt",
     "templates/_helpers.tpl",
     "values.schema.json",

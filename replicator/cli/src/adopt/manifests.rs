@@ -45,7 +45,7 @@ pub struct Overrides {
     pub fs_type: Option<String>,
 }
 
-fn full_name(text: &str) -> Result<String, &'static str> {
+pub fn full_name(text: &str) -> Result<String, &'static str> {
     let allowed = |c: char| matches!(c, 'a'..='z' | '0'..='9' | '-' | '.');
     let valid = |part: &str| !part.is_empty() && part.chars().all(allowed);
     match text.split_once('/') {

@@ -5,6 +5,7 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+pub use self::manifests::full_name as parse_claim;
 use self::manifests::{Overrides, SNAPSHOT_API};
 use crate::confirm::Confirmation;
 use crate::kubectl::Kubectl;
@@ -19,7 +20,7 @@ use plan::{Action, Plan, Planner, Step};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
-#[derive(Clone, Debug, clap::Args)]
+#[derive(Clone, Debug, Default, clap::Args)]
 pub struct AdoptArguments {
     /// Adopt only the volume with this name, id or claim.
     volume: Option<String>,
@@ -74,6 +75,23 @@ pub async fn adopt(
         plan.refused.len()
     );
     Ok(())
+}
+
+/// Creates the missing objects of one volume, with `labels` on its claim.
+pub async fn adopt_restored(
+    options: &TargetOptions,
+    kubectl: &Kubectl,
+    volume_id: &str,
+    labels: Value,
+) -> Result<()> {
+    let arguments = AdoptArguments { volume: Some(volume_id.into()), ..AdoptArguments::default() };
+    let mut plan = prepare(options, Some(kubectl), &arguments).await?;
+    ensure!(plan.refused.is_empty(), "{}", plan.refused.join("; "));
+    plan.notes.iter().for_each(|note| eprintln!("{note}"));
+    for step in plan.steps.iter_mut().filter(|it| it.object["kind"] == "PersistentVolumeClaim") {
+        step.object["metadata"]["labels"] = labels.clone();
+    }
+    plan.steps.iter().try_for_each(|step| execute(kubectl, step))
 }
 
 async fn prepare(

@@ -26,18 +26,9 @@ pub enum TransferCommand {
 }
 
 pub async fn run(options: &TargetOptions, command: TransferCommand, output: Output) -> Result<()> {
-    let (client, _tunnel) = match options.kubernetes()? {
-        Some(kubectl) => {
-            let (client, tunnel) = tunnel::open(kubectl, options).await?;
-            (client, Some(tunnel))
-        }
-        None => {
-            // Find the leader first: the client for images is slow to notice a hung endpoint.
-            let client = options.connect().await?.client();
-            client.list_volumes(1, "").await?;
-            (client, None)
-        }
-    };
+    let (client, _tunnel) = tunnel::connect(options).await?;
+    // Find the leader first: the client for images is slow to notice a hung endpoint.
+    client.list_volumes(1, "").await?;
     let client = client.for_images();
     let (done, what) = match command {
         TransferCommand::Export(it) => (export::run(&client, it, output).await, "export"),

@@ -32,7 +32,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kinds of cluster-scoped objects that every installation has.
 const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterrolebindings,clusterroles,\
-     mutatingwebhookconfigurations";
+     mutatingwebhookconfigurations,customresourcedefinitions";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
 /// them.
 const OPTIONAL_KINDS: [&str; 4] = [
@@ -429,10 +429,24 @@ impl Cluster<'_> {
         // contain other objects.
         let ours = namespace
             .is_some_and(|ns| ns["metadata"]["labels"]["app.kubernetes.io/name"] == "holdfast");
-        if ours {
+        // Backups may be on a claim there, and their key in a Secret. Only Jobs own Secrets.
+        let is_users = |it: &Value| it["metadata"]["ownerReferences"].is_null();
+        let foreign = [
+            "persistentvolumeclaims,secrets",
+            "-n",
+            self.namespace,
+            "-l",
+            "app.kubernetes.io/name!=holdfast",
+        ];
+        if ours && self.kubectl.list(&foreign)?.iter().any(is_users) {
+            eprintln!(
+                "The namespace {} is kept, because it has your Secrets or claims.",
+                self.namespace
+            );
+        } else if ours {
             return self.kubectl.run(&["delete", "namespace", self.namespace]).map(drop);
         }
-        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps";
+        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs";
         self.delete(&[kinds, "-l", LABEL])?;
         for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
             self.delete(&[kind, "-l", LABEL])?;

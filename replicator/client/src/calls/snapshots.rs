@@ -3,7 +3,7 @@
 use crate::api::snapshots_client::SnapshotsClient;
 use crate::api::{
     CreateGroupSnapshotRequest, DeleteGroupSnapshotRequest, GetGroupSnapshotRequest, GroupSnapshot,
-    ListRangesRequest, ListRangesResponse,
+    ListRangesRequest, ListRangesResponse, Snapshot,
 };
 use crate::route::Scope;
 use crate::{Client, Error};
@@ -62,6 +62,19 @@ impl Client {
             request
         )
         .map(drop)
+    }
+
+    /// All snapshots of one volume, or with "" of all volumes.
+    pub async fn all_snapshots(&self, volume_id: &str) -> Result<Vec<Snapshot>, Error> {
+        let (mut all, mut after) = (Vec::new(), String::new());
+        loop {
+            let page = self.list_snapshots(0, &after, volume_id).await?;
+            all.extend(page.snapshots);
+            if page.next.is_empty() {
+                return Ok(all);
+            }
+            after = page.next;
+        }
     }
 
     /// One page of the allocated or changed ranges of a snapshot.

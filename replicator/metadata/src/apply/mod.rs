@@ -5,6 +5,7 @@
 //! [`State::version`] (R33).
 
 mod attach;
+mod backup;
 mod change;
 mod disk;
 mod failover;
@@ -142,6 +143,12 @@ impl Change {
             }
             Command::ModifyVolume { volume, modified, repl, class } => {
                 self.modify_volume(state, (*volume, *modified), *repl, *class)
+            }
+            Command::RecordBackup { volume, last_unix_ms, due_unix_ms } => {
+                self.record_backup(state, *volume, *last_unix_ms, *due_unix_ms)
+            }
+            Command::RecordRestore { volume, epoch, restore } => {
+                self.record_restore(state, *volume, *epoch, *restore)
             }
             Command::RestrictVolume { volume, modified, allowed } => {
                 self.restrict_volume(state, (*volume, *modified), allowed)

@@ -88,6 +88,8 @@ impl Adoption {
             vacated: Vec::new(),
             last_written: types::Epoch(0),
             revert: None,
+            backups: None,
+            restore: None,
         }
     }
 }

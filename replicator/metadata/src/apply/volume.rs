@@ -261,6 +261,8 @@ impl Change {
                 vacated: Vec::new(),
                 last_written: Epoch(0),
                 revert: None,
+                backups: None,
+                restore: None,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

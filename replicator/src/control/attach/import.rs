@@ -2,21 +2,25 @@
 //! becomes usable only after the end of the image has arrived and is flushed on the whole ISR.
 
 use super::internal::{COMMAND_TIMEOUT, Internal, internally};
-use crate::control::keys;
 use crate::control::node::Node;
 use crate::control::status::data_status;
+use crate::control::{catalog, keys};
 use client::api::import_request::Part;
 use client::api::{ImportRequest, Passphrases};
 use client::image::Verifier;
+use core::ops::RangeInclusive;
 use encryption::SectorCipher;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
-use metadata::Command;
+use metadata::{Command, Restore, WrappedKey};
 use std::sync::Arc;
 use tonic::{Status, Streaming};
 use types::{BlockOp, Buf, Epoch, ErrorCode, IoError, VolumeId};
 
 /// The most writes in flight.
 const WINDOW: usize = 8;
+/// A restore records its progress this many times, but within these distances.
+const CHECKPOINTS: u64 = 16;
+const CHECKPOINT_BYTES: RangeInclusive<u64> = 16 << 20..=1 << 30;
 
 /// Populates `volume`, which has `size` bytes. After an error the caller must delete it.
 pub(in crate::control) async fn import(
@@ -32,13 +36,74 @@ pub(in crate::control) async fn import(
     };
     let internal = Internal::begin(node, volume, internally(node, volume)?).await?;
     let epoch = internal.epoch();
-    let populated = async {
+    let write = async {
         // The gaps of the image are zeros only if no engine has written the volume before.
         if epoch != Epoch::default().next() {
             let message = format!("another import has used volume {volume}; repeat this one");
             return Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(message)));
         }
-        copy(node, volume, Verifier::new(size), cipher.as_ref(), image).await?;
+        copy(node, volume, &mut Verifier::new(size), cipher.as_ref(), image, u64::MAX)
+            .await
+            .map(drop)
+    };
+    populate(node, volume, internal, write).await
+}
+
+/// Populates `volume` from a backup, and records the progress. An earlier attempt may have written
+/// beyond `from.offset`, but only the same bytes.
+pub(in crate::control) async fn restore(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    size: u64,
+    from: Restore,
+    wrapped_key: Vec<u8>,
+    image: &mut Streaming<ImportRequest>,
+) -> Result<(), Status> {
+    let internal = Internal::begin(node, volume, internally(node, volume)?).await?;
+    let epoch = internal.epoch();
+    let write = async {
+        // Refused unless the volume is still incomplete, and has no data of another backup.
+        record(node, volume, epoch, from).await?;
+        if !wrapped_key.is_empty() {
+            let key = WrappedKey { generation: 1, bytes: wrapped_key };
+            node.proposer.propose(Command::SetKey { volume, key }, COMMAND_TIMEOUT).await?;
+        }
+        // The pools must have the key before any data (R30).
+        catalog::sync_pools_of(node, volume).await?;
+        let mut verifier = Verifier::new(size);
+        let interval =
+            (size / CHECKPOINTS).clamp(*CHECKPOINT_BYTES.start(), *CHECKPOINT_BYTES.end());
+        while let Some(offset) = copy(node, volume, &mut verifier, None, image, interval).await? {
+            submit(node, volume, BlockOp::Flush).await?;
+            record(node, volume, epoch, Restore { offset, ..from }).await?;
+        }
+        Ok(())
+    };
+    populate(node, volume, internal, write).await
+}
+
+async fn record(
+    node: &Node,
+    volume: VolumeId,
+    epoch: Epoch,
+    restore: Restore,
+) -> Result<(), Status> {
+    node.proposer
+        .propose(Command::RecordRestore { volume, epoch, restore }, COMMAND_TIMEOUT)
+        .await?;
+    Ok(())
+}
+
+/// Makes the volume usable if `write` succeeds, and ends the attachment in any case.
+async fn populate(
+    node: &Node,
+    volume: VolumeId,
+    internal: Internal<'_>,
+    write: impl Future<Output = Result<(), Status>>,
+) -> Result<(), Status> {
+    let epoch = internal.epoch();
+    let populated = async {
+        write.await?;
         submit(node, volume, BlockOp::Flush).await?;
         node.proposer.propose(Command::Populated { volume, epoch }, COMMAND_TIMEOUT).await?;
         Ok(())
@@ -49,13 +114,15 @@ pub(in crate::control) async fn import(
     populated
 }
 
+/// Writes chunks of about `budget` bytes. Returns the offset reached, or `None` at the image's end.
 async fn copy(
     node: &Node,
     volume: VolumeId,
-    mut verifier: Verifier,
+    verifier: &mut Verifier,
     cipher: Option<&SectorCipher>,
     image: &mut Streaming<ImportRequest>,
-) -> Result<(), Status> {
+    mut budget: u64,
+) -> Result<Option<u64>, Status> {
     let mut writes = FuturesUnordered::new();
     loop {
         let message = tokio::select! {
@@ -74,12 +141,21 @@ async fn copy(
                 };
                 let write = BlockOp::Write { offset: chunk.offset, data, fua: false };
                 writes.push(submit(node, volume, write));
+                budget = budget.saturating_sub(chunk.data.len() as u64);
+                if budget == 0 {
+                    return writes
+                        .try_collect()
+                        .await
+                        .map(|()| Some(chunk.offset + chunk.data.len() as u64));
+                }
             }
             Some(Part::End(end)) => {
                 verifier.end(end)?;
-                return writes.try_collect().await;
+                return writes.try_collect().await.map(|()| None);
             }
-            Some(Part::Begin(_)) | None => return Err(Status::aborted("the image has no end")),
+            Some(Part::Begin(_) | Part::Restore(_)) | None => {
+                return Err(Status::aborted("the image has no end"));
+            }
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) use describe::describe;
 pub(super) use empty::is_empty;
 pub(super) use end::{detach, detach_unpreserved, suspend_all};
 pub(super) use failure::{fail, link_dead};
-pub(super) use import::import;
+pub(super) use import::{import, restore};
 pub(super) use internal::{release_dead, revert, take_snapshot};
 pub(super) use limits::lift as lift_limits;
 pub(super) use offline_rebuild::rebuild_offline;

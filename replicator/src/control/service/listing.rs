@@ -1,12 +1,15 @@
-//! Selects the volumes of a GetCluster response. Only a complete listing visits all volumes.
+//! Selects the volumes of a GetCluster response. Only a complete listing converts all volumes.
 
 use super::ControlService;
 use super::volumes::is_shown;
 use client::api::{self, ClusterView};
 use metadata::placement::is_stable;
-use metadata::{State, Volume};
+use metadata::{BackupTimes, Lifecycle, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use types::VolumeId;
+
+/// The most volumes in each list of a [`api::BackupSummary`].
+const NAMED_VOLUMES: usize = 8;
 
 impl ControlService {
     /// The fields of the response that list volumes.
@@ -53,7 +56,8 @@ impl ControlService {
             Some(ids) => ids.iter().filter_map(shown).map(convert).collect(),
             None => state.volumes.values().filter(is_shown).map(convert).collect(),
         };
-        api::GetClusterResponse { volumes, ..response }
+        let backups = (view != ClusterView::Changes).then(|| backup_summary(state));
+        api::GetClusterResponse { volumes, backups, ..response }
     }
 
     /// The volumes whose description may have changed; `None` if any may have.
@@ -81,4 +85,31 @@ impl ControlService {
         ids.extend(full.flat_map(|at| state.replicas_in(at)).map(|(volume, _)| volume.volume));
         Some(ids)
     }
+}
+
+fn backup_summary(state: &State) -> api::BackupSummary {
+    let now = hostio::clock::unix_time().as_millis() as u64;
+    let mut summary = api::BackupSummary::default();
+    for volume in state.volumes.values().filter(|it| it.lifecycle == Lifecycle::Live) {
+        let name = || if volume.claim.is_empty() { &volume.name } else { &volume.claim }.clone();
+        let add = |count: &mut u64, names: &mut Vec<String>| {
+            *count += 1;
+            if names.len() < NAMED_VOLUMES {
+                names.push(name());
+            }
+        };
+        let BackupTimes { last_unix_ms, due_unix_ms } = volume.backups.unwrap_or_default();
+        if (1..now).contains(&due_unix_ms) {
+            add(&mut summary.overdue_count, &mut summary.overdue);
+        }
+        if last_unix_ms == 0 {
+            add(&mut summary.missing_count, &mut summary.missing);
+            continue;
+        }
+        if summary.backed_up_count == 0 || last_unix_ms < summary.oldest_unix_ms {
+            (summary.oldest, summary.oldest_unix_ms) = (name(), last_unix_ms);
+        }
+        summary.backed_up_count += 1;
+    }
+    summary
 }

@@ -169,7 +169,7 @@ fn describe(state: &State, id: GroupSnapshotId) -> Option<GroupSnapshot> {
     Some(GroupSnapshot { group_id: id.to_string(), name: group.name.clone(), snapshots, complete })
 }
 
-fn ready<'s>(state: &'s State, id: &str) -> Result<&'s Snapshot, Status> {
+pub(super) fn ready<'s>(state: &'s State, id: &str) -> Result<&'s Snapshot, Status> {
     let snapshot = validate::snapshot_id(id)?;
     let record = state
         .snapshots

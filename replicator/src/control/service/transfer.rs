@@ -1,23 +1,30 @@
 //! The Transfer service. It checks each request on the leader, and leaves the data to a task that
 //! outlives the call, so that the task can clean up after a client that was killed.
 
+use super::snapshot_service::ready;
 use super::validate::{self, NewVolume, RequestedSource};
+use super::volumes::COMMAND_TIMEOUT;
 use super::{Answer, ControlService, admission};
-use crate::control::export::Export;
+use crate::control::authorization::Caller;
+use crate::control::export::{Export, send_regions};
 use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{invalid, refused_status};
-use crate::control::{attach, catalog, keys};
+use crate::control::{attach, catalog, convert, keys};
 use client::api::export_request::Source;
 use client::api::import_request::Part;
 use client::api::transfer_server::Transfer;
-use client::api::{ExportRequest, ExportResponse, ImportRequest, Passphrases, Volume};
+use client::api::{
+    DescribeSnapshotRequest, DescribeSnapshotResponse, ExportRequest, ExportResponse, ImageChunk,
+    ImportRequest, Passphrases, ReadSnapshotRequest, RecordBackupRequest, RecordBackupResponse,
+    RestoreBegin, Volume,
+};
 use encryption::Passphrase;
-use metadata::{Attachment, Lifecycle, Refused, SnapshotState, State};
+use metadata::{Attachment, Command, Lifecycle, Refused, Restore, Snapshot, SnapshotState, State};
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ErrorCode, SnapshotId, VolumeId};
+use types::{ErrorCode, REGION, SnapshotId, VolumeId};
 
 /// Chunks that are read ahead of the client.
 const READ_AHEAD: usize = 4;
@@ -25,7 +32,97 @@ const READ_AHEAD: usize = 4;
 #[tonic::async_trait]
 impl Transfer for ControlService {
     type ExportImageStream = ReceiverStream<Result<ExportResponse, Status>>;
+    type ReadSnapshotStream = ReceiverStream<Result<ImageChunk, Status>>;
+    type RestoreVolumeStream = ReceiverStream<Result<Volume, Status>>;
     type ImportImageStream = ReceiverStream<Result<Volume, Status>>;
+
+    async fn describe_snapshot(
+        &self,
+        request: Request<DescribeSnapshotRequest>,
+    ) -> Answer<DescribeSnapshotResponse> {
+        let state = self.leader_state().await?;
+        let snapshot = ready(&state, &request.get_ref().snapshot_id)?;
+        Ok(Response::new(DescribeSnapshotResponse {
+            snapshot: Some(convert::snapshot(&state, snapshot)),
+            volume: state.volumes.get(&snapshot.volume).map(|it| self.volume(&state, it)),
+            wrapped_key: state
+                .keys
+                .get(&snapshot.volume)
+                .map(|key| key.bytes.clone())
+                .unwrap_or_default(),
+        }))
+    }
+
+    async fn read_snapshot(
+        &self,
+        request: Request<ReadSnapshotRequest>,
+    ) -> Answer<Self::ReadSnapshotStream> {
+        let ReadSnapshotRequest { snapshot_id, regions } = request.into_inner();
+        let state = self.leader_state().await?;
+        let &Snapshot { snapshot, size, .. } = ready(&state, &snapshot_id)?;
+        if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
+            return Err(invalid("regions", beyond, &format!("less than {}", size / REGION)));
+        }
+        let ((chunks, stream), node) = (mpsc::channel(READ_AHEAD), Arc::clone(&self.0));
+        tokio::spawn(async move {
+            if let Err(status) = send_regions(&node, snapshot, regions, &chunks).await {
+                let _ = chunks.send(Err(status)).await;
+            }
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn restore_volume(
+        &self,
+        request: Request<Streaming<ImportRequest>>,
+    ) -> Answer<Self::RestoreVolumeStream> {
+        let caller = request.extensions().get::<Caller>().copied();
+        let mut image = request.into_inner();
+        let Some(Part::Restore(begin)) = image.message().await?.and_then(|first| first.part) else {
+            return Err(invalid("restore", "", "the first message of a restore"));
+        };
+        let volume = validate::volume_id(&begin.volume_id)?;
+        if !caller.is_some_and(|caller| caller.may_restore(volume)) {
+            let message = format!("the certificate is not for the restore of volume {volume}");
+            return Err(Status::permission_denied(ErrorCode::PermissionDenied.tag(message)));
+        }
+        let (size, from) = restored(&*self.leader_state().await?, volume, &begin)?;
+        let ((response, stream), service) = (mpsc::channel(1), Self(Arc::clone(&self.0)));
+        tokio::spawn(async move {
+            let result = match attach::restore(
+                &service.0,
+                volume,
+                size,
+                from,
+                begin.wrapped_key,
+                &mut image,
+            )
+            .await
+            {
+                Ok(()) => service.populated(volume).await,
+                Err(status) => {
+                    Err(admission::aborted(&service.0.meta.state(), volume).unwrap_or(status))
+                }
+            };
+            let _ = response.send(result).await;
+        });
+        Ok(Response::new(ReceiverStream::new(stream)))
+    }
+
+    async fn record_backup(
+        &self,
+        request: Request<RecordBackupRequest>,
+    ) -> Answer<RecordBackupResponse> {
+        let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms } = request.into_inner();
+        let command = Command::RecordBackup {
+            volume: validate::volume_id(&volume_id)?,
+            last_unix_ms,
+            due_unix_ms,
+        };
+        self.leader_state().await?;
+        self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
+        Ok(Response::new(RecordBackupResponse {}))
+    }
 
     async fn export_image(
         &self,
@@ -111,6 +208,10 @@ impl ControlService {
             tracing::warn!(%volume, error = status.message(), deleted, "an import did not finish");
             return Err(status);
         }
+        self.populated(volume).await
+    }
+
+    async fn populated(&self, volume: VolumeId) -> Result<Volume, Status> {
         if let Err(error) = catalog::sync_pools_of(&self.0, volume).await {
             tracing::warn!(%volume, %error, "no pool has recorded the end of the import yet");
         }
@@ -193,4 +294,24 @@ fn imported(
         return Err(Status::invalid_argument(error.to_string()));
     }
     Ok(NewVolume { source: Some(RequestedSource::Image(bytes.min(spec.size))), ..spec })
+}
+
+/// The size of `volume` in bytes, and where its restore continues.
+fn restored(
+    state: &State,
+    volume: VolumeId,
+    begin: &RestoreBegin,
+) -> Result<(u64, Restore), Status> {
+    let record =
+        state.volumes.get(&volume).ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
+    if !record.is_importing() {
+        return Err(invalid("volume_id", &begin.volume_id, "a volume that awaits its restore"));
+    }
+    let backup = u64::from_str_radix(&begin.backup, 16)
+        .map_err(|_| invalid("backup", &begin.backup, "16 hexadecimal digits"))?;
+    let reached = record.restore.map_or(0, |it| it.offset);
+    if begin.offset > reached {
+        return Err(invalid("offset", begin.offset, &format!("at most {reached}")));
+    }
+    Ok((record.size, Restore { backup, offset: begin.offset }))
 }

@@ -84,6 +84,9 @@ pub(super) fn new_volume(request: CreateVolumeRequest) -> Result<NewVolume, Stat
                 let snapshot = parse("source_snapshot_id", &text, SNAPSHOT)?;
                 Some(RequestedSource::Snapshot(snapshot))
             }
+            Some(Source::SourceBackupBytes(bytes)) => {
+                Some(RequestedSource::Image(bytes.min(request.size_bytes)))
+            }
             Some(Source::SourceVolumeId(text)) => {
                 Some(RequestedSource::Volume(parse("source_volume_id", &text, VOLUME)?))
             }

@@ -212,7 +212,17 @@ impl ControlService {
     pub(super) async fn delete(&self, volume: VolumeId) -> Result<(), Status> {
         self.leader_state().await?;
         attach::reclaim(&self.0, volume).await;
-        self.delete_and_free(volume, false).await
+        self.delete_and_free(volume, false).await?;
+        // The bases of its next backups would keep all its data.
+        let state = self.0.meta.state();
+        let groups = state.snapshots_of(volume).filter_map(|it| it.group.as_ref());
+        let bases = Vec::from_iter(
+            groups.filter(|it| it.name.starts_with(client::backup::BASE_PREFIX)).map(|it| it.id),
+        );
+        for group in bases {
+            self.0.proposer.propose(Command::DeleteGroup { group }, COMMAND_TIMEOUT).await?;
+        }
+        Ok(())
     }
 
     /// Returns when the volume's space is freed on every node that is up.

@@ -2,6 +2,7 @@
 //! scenarios reinstall nodes and Kubernetes itself, so they run only on the lab, one at a time.
 #![allow(clippy::unwrap_used)]
 
+mod backups;
 mod claims;
 mod disk_errors;
 mod full_filesystem;

@@ -27,7 +27,8 @@ pub fn healthy(cluster: &Fixture) {
     cluster.wait_healthy(TIMEOUT).unwrap();
 }
 
-fn setup(cluster: &Fixture) -> String {
+/// Shell commands that define `kubectl` and `holdfast`.
+pub fn setup(cluster: &Fixture) -> String {
     let directory = cluster.program().parent().unwrap().display();
     format!("PATH={directory}:$PATH; {HOLDFAST}")
 }

@@ -1,0 +1,155 @@
+//! Calls to Kubernetes, with objects as JSON.
+
+use client::api::ClusterView;
+use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
+use core::time::Duration;
+use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
+use kube::core::Request;
+use serde_json::{Value, json};
+use thiserror::Error;
+
+pub const HOLDFAST: &str = "/apis/holdfast.dev/v1alpha1";
+pub const VOLUMES: &str = "/api/v1/persistentvolumes";
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub type Result<T> = core::result::Result<T, Error>;
+
+#[derive(Debug, Error)]
+pub enum Error {
+    /// For the user, who has to act.
+    #[error("{0}")]
+    Failed(String),
+    /// The same, but the work is done.
+    #[error("{0}")]
+    Suspicious(String),
+    #[error(transparent)]
+    Kubernetes(Box<kube::Error>),
+    #[error("the Kubernetes API did not answer")]
+    Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("{}", .0.message())]
+    Cluster(#[from] client::Error),
+    #[error("cannot issue a certificate: {0}")]
+    Certificate(Box<ca::CaError>),
+}
+
+impl Error {
+    /// Whether the user has to act, for example because a quota or a policy refuses an object.
+    pub fn is_lasting(&self) -> bool {
+        matches!(self, Self::Failed(_) | Self::Suspicious(_))
+            || [400, 403, 422].into_iter().any(|code| self.has_status(code))
+    }
+
+    pub fn has_status(&self, code: u16) -> bool {
+        matches!(self, Self::Kubernetes(error) if matches!(&**error, kube::Error::Api(status) if status.code == code))
+    }
+}
+
+/// A `path` is that of a collection, such as `/api/v1/pods`.
+pub struct Api {
+    pub kubernetes: k8s::Kubernetes,
+    pub cluster: client::Client,
+    pub namespace: String,
+    pub here: String,
+}
+
+impl Api {
+    async fn send(
+        &self,
+        request: core::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>,
+    ) -> Result<Value> {
+        let call = async {
+            self.kubernetes.client().request(request.map_err(kube::Error::BuildRequest)?).await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, call)
+            .await?
+            .map_err(|error| Error::Kubernetes(error.into()))
+    }
+
+    pub async fn list(&self, path: &str, labels: &str) -> Result<Vec<Value>> {
+        let mut list =
+            self.send(Request::new(path).list(&ListParams::default().labels(labels))).await?;
+        Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
+    }
+
+    pub async fn get(&self, path: &str, name: &str) -> Result<Option<Value>> {
+        if name.is_empty() {
+            return Ok(None);
+        }
+        unless(404, self.send(Request::new(path).get(name, &GetParams::default())).await)
+    }
+
+    /// `None` if it exists.
+    pub async fn create(&self, path: &str, object: &Value) -> Result<Option<Value>> {
+        unless(
+            409,
+            self.send(Request::new(path).create(&PostParams::default(), object.to_string().into()))
+                .await,
+        )
+    }
+
+    /// Merges `patch` into `object`, or into its status, unless it has changed since it was read.
+    pub async fn patch(&self, path: &str, object: &Value, mut patch: Value) -> Result<()> {
+        patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
+        let name =
+            format!("{}{}", name(object), if patch["status"].is_null() { "" } else { "/status" });
+        self.send(Request::new(path).patch(&name, &PatchParams::default(), &Patch::Merge(patch)))
+            .await
+            .map(drop)
+    }
+
+    pub async fn delete(&self, path: &str, object: &Value) -> Result<()> {
+        unless(
+            404,
+            self.send(Request::new(path).delete(name(object), &DeleteParams::background())).await,
+        )
+        .map(drop)
+    }
+
+    /// The BackupTarget that `object` names, once the cluster can use it.
+    pub async fn target_of(&self, object: &Value) -> Result<Value> {
+        if self.cluster.view_cluster(ClusterView::Members).await?.version < CLUSTER_VERSION {
+            return Err(Error::Failed(NOT_FINALIZED.into()));
+        }
+        let name = text(object, "/spec/target");
+        let found = self.get(&format!("{HOLDFAST}/backuptargets"), name).await?;
+        found
+            .ok_or_else(|| Error::Failed(format!("spec.target: there is no BackupTarget {name:?}")))
+    }
+}
+
+fn unless(status: u16, result: Result<Value>) -> Result<Option<Value>> {
+    match result {
+        Err(error) if error.has_status(status) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// The path of a core kind in a namespace.
+pub fn within(namespace: &str, kind: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/{kind}")
+}
+
+pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+pub fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+    object.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
+}
+
+pub fn name(object: &Value) -> &str {
+    text(object, "/metadata/name")
+}
+
+pub fn namespace(object: &Value) -> &str {
+    text(object, "/metadata/namespace")
+}
+
+/// Changes with the object's spec.
+pub fn revision(object: &Value) -> String {
+    format!("{}.{}", text(object, "/metadata/uid"), object["metadata"]["generation"])
+}
+
+pub fn owned_by(api: &str, kind: &str, owner: &Value) -> Value {
+    json!([{ "apiVersion": api, "kind": kind, "name": name(owner), "uid": owner["metadata"]["uid"] }])
+}

@@ -1,0 +1,103 @@
+//! Finds the claims of a schedule, and groups them by pod.
+
+use crate::api::{Api, Error, Result, VOLUMES, items, name, namespace, text, within};
+use crate::schedule::{Group, Schedule};
+use client::backup::RESTORE_ANNOTATION;
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube::core::Selector;
+use serde::Deserialize as _;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A claim that is bound to a Holdfast volume.
+pub struct Claim {
+    pub namespace: String,
+    pub name: String,
+    pub volume_id: String,
+    /// Of its PersistentVolume.
+    pub created: Timestamp,
+}
+
+pub fn created(object: &Value) -> Timestamp {
+    text(object, "/metadata/creationTimestamp").parse().unwrap_or_default()
+}
+
+pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
+    let refused = |error: String| Error::Failed(format!("spec.selector: {error}"));
+    let selector =
+        LabelSelector::deserialize(&schedule.object["spec"]["selector"]).unwrap_or_default();
+    let selector = Selector::try_from(selector).map_err(|error| refused(error.to_string()))?;
+    let mut claims = match api.list("/api/v1/persistentvolumeclaims", &selector.to_string()).await {
+        Err(error) if error.has_status(400) => return Err(refused(error.to_string())),
+        claims => claims?,
+    };
+    let namespaces = items(&schedule.object, "/spec/namespaces");
+    claims.retain(|it| namespaces.is_empty() || namespaces.contains(&it["metadata"]["namespace"]));
+    claims.retain(|it| {
+        it["status"]["phase"] == "Bound"
+            && it["metadata"]["annotations"][RESTORE_ANNOTATION].is_null()
+    });
+    let volumes = api.list(VOLUMES, "").await?;
+    let ours = volumes.iter().filter(|it| it["spec"]["csi"]["driver"] == csi_common::PLUGIN_NAME);
+    let ours = BTreeMap::from_iter(ours.map(|it| (name(it), it)));
+    let bound = |claim: &Value| {
+        let volume = ours.get(text(claim, "/spec/volumeName"))?;
+        let volume_id = text(volume, "/spec/csi/volumeHandle").into();
+        Some(Claim {
+            namespace: namespace(claim).into(),
+            name: name(claim).into(),
+            volume_id,
+            created: created(volume),
+        })
+    };
+    Ok(claims.iter().filter_map(bound).collect())
+}
+
+pub async fn groups(api: &Api, schedule: &Schedule) -> Result<Vec<Group>> {
+    let claims = selected(api, schedule).await?;
+    let mut pods = Vec::new();
+    for namespace in BTreeSet::from_iter(claims.iter().map(|it| it.namespace.clone())) {
+        pods.extend(api.list(&within(&namespace, "pods"), "").await?);
+    }
+    let singles = claims
+        .into_iter()
+        .map(|it| [(format!("{}/{}", it.namespace, it.name), it.volume_id)].into());
+    Ok(merge(singles.collect(), &pods))
+}
+
+/// Joins the groups that share a pod.
+fn merge(mut groups: Vec<Group>, pods: &[Value]) -> Vec<Group> {
+    for pod in pods {
+        let claim = |volume| {
+            format!("{}/{}", namespace(pod), text(volume, "/persistentVolumeClaim/claimName"))
+        };
+        let claims = Vec::from_iter(items(pod, "/spec/volumes").iter().map(claim));
+        let joined = Group::from_iter(
+            groups.extract_if(.., |group| claims.iter().any(|it| group.contains_key(it))).flatten(),
+        );
+        groups.extend((!joined.is_empty()).then_some(joined));
+    }
+    groups.sort();
+    groups
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn claims_that_share_pods_form_one_group() {
+        let group =
+            |names: &str| Group::from_iter(names.split(' ').map(|it| (it.into(), String::new())));
+        let pods =
+            [["a", "b"], ["c", "b"], ["d", "unselected"], ["other", "unselected"]].map(|claims| {
+                let volumes =
+                    claims.map(|name| json!({ "persistentVolumeClaim": { "claimName": name } }));
+                json!({ "metadata": { "namespace": "n" }, "spec": { "volumes": volumes } })
+            });
+        let singles = ["m/a", "n/a", "n/b", "n/c", "n/d"].map(group);
+        assert_eq!(merge(singles.into(), &pods), ["m/a", "n/a n/b n/c", "n/d"].map(group));
+    }
+}

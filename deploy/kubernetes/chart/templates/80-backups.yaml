@@ -1,0 +1,211 @@
+{{- if .Values.backups.enabled }}
+{{- /* The definitions are templates, because Helm does not install the folder crds/ in an upgrade. */}}
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backuptargets.holdfast.dev
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: BackupTarget, plural: backuptargets}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns: [{name: URL, type: string, jsonPath: .spec.url}]
+    schema:
+      openAPIV3Schema:
+        description: A restic repository in S3 or in a directory. Deleting this object deletes no backup.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            required: [secretName]
+            x-kubernetes-validations: [{rule: has(self.url) != has(self.directory), message: set either url or directory}]
+            properties:
+              url: {type: string, pattern: "^s3:(https?://[^/]+/|//)[^/]+", description: "s3:https://HOST/BUCKET/PREFIX"}
+              directory:
+                description: A volume as in a pod, which user 65532 may write.
+                type: object
+                minProperties: 1
+                maxProperties: 1
+                properties:
+                  nfs: {type: object, required: [server, path], properties: {server: {type: string}, path: {type: string, pattern: ^/}}}
+                  persistentVolumeClaim: {type: object, required: [claimName], properties: {claimName: {type: string, minLength: 1}}}
+              secretName:
+                description: A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                type: string
+                pattern: ^[a-z0-9][-.a-z0-9]*$
+          status: {type: object, properties: {initializedGeneration: {type: integer}}}
+{{- range $kind := list "Backup" "Snapshot" }}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: {{ lower $kind }}schedules.holdfast.dev
+  labels: { {{- include "holdfast.labels" $ }}}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: {{ $kind }}Schedule, plural: {{ lower $kind }}schedules}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns:
+    - {name: Schedule, type: string, jsonPath: .spec.schedule}
+    - {name: Last run, type: date, jsonPath: .status.startTime}
+    - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
+    - {name: Error, type: string, jsonPath: .status.error}
+    - {name: Warning, type: string, jsonPath: .status.warning}
+    schema:
+      openAPIV3Schema:
+        description: Takes {{ lower $kind }}s of claims. It also runs when it is created or changed.
+        type: object
+        required: [spec]
+        properties:
+          metadata: {type: object, properties: {name: {type: string, maxLength: 63}}}
+          spec:
+            type: object
+            required: [schedule, retention{{ if eq $kind "Backup" }}, target{{ end }}]
+            properties:
+              {{- if eq $kind "Backup" }}
+              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              {{- end }}
+              schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
+              suspend: {type: boolean}
+              namespaces: {type: array, items: {type: string}, description: All if empty.}
+              selector:
+                description: The labels of the claims. All claims if empty.
+                type: object
+                properties:
+                  matchLabels: {type: object, additionalProperties: {type: string}}
+                  matchExpressions:
+                    type: array
+                    items:
+                      type: object
+                      required: [key, operator]
+                      properties:
+                        key: {type: string}
+                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                        values: {type: array, items: {type: string}}
+              retention:
+                description: What either rule keeps of a volume stays.
+                type: object
+                minProperties: 1
+                properties:
+                  keepLast: {type: integer, minimum: 1}
+                  keepWithin: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "Counted back from the newest, such as 30d."}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
+{{- end }}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backupsources.holdfast.dev
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  group: holdfast.dev
+  scope: Namespaced
+  names: {kind: BackupSource, plural: backupsources}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        description: The dataSourceRef of a claim that is restored from a backup of the same namespace.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            required: [target]
+            properties:
+              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              claim: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
+              backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
+---
+# The controllers run the schedules. A restore goes through a temporary claim.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-backups
+  labels: { {{- include "holdfast.labels" . }}}
+rules:
+- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get]}
+- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
+- {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-backups
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+rules:
+- {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
+- {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
+{{- range $kind := list "ClusterRole" "Role" }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  name: holdfast-backups
+  {{- if eq $kind "Role" }}
+  namespace: {{ $.Release.Namespace }}
+  {{- end }}
+  labels: { {{- include "holdfast.labels" $ }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: {{ $kind }}, name: holdfast-backups}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: {{ $.Release.Namespace }}}
+{{- end }}
+---
+# The pod of each backup, restore and pruning. The controller sets its arguments and volumes.
+apiVersion: v1
+kind: PodTemplate
+metadata:
+  name: holdfast-mover
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+template:
+  metadata:
+    labels: {{ include "holdfast.podLabels" (list . "mover") }}
+    annotations: {{ toJson .Values.podAnnotations }}
+  spec:
+    restartPolicy: Never
+    # The mover may be killed at any point.
+    terminationGracePeriodSeconds: 1
+    automountServiceAccountToken: false
+    enableServiceLinks: false
+    imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+    nodeSelector: {{ toJson .Values.nodeSelector }}
+    tolerations: {{ toJson .Values.controller.tolerations }}
+    securityContext:
+      runAsNonRoot: true
+      runAsUser: 65532
+      runAsGroup: 65532
+      fsGroup: 65532
+      fsGroupChangePolicy: OnRootMismatch
+      seccompProfile: {type: RuntimeDefault}
+    volumes: [{name: certificate}, {name: secret}]
+    containers:
+    - name: mover
+      image: {{ include "holdfast.image" . }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      terminationMessagePolicy: FallbackToLogsOnError
+      command: [/usr/bin/holdfast, --credentials=/certificate/credentials.pem, backup]
+      env:
+      - {name: HOLDFAST_BACKUP_KEY_FILE, value: /secret/key}
+      # Keep its memory from growing with the node's cores.
+      - {name: RAYON_NUM_THREADS, value: "2"}
+      - {name: MALLOC_ARENA_MAX, value: "2"}
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      resources: {{ toJson .Values.resources.mover }}
+      volumeMounts: [{name: certificate, mountPath: /certificate, readOnly: true}, {name: secret, mountPath: /secret, readOnly: true}]
+{{- end }}

@@ -1,0 +1,58 @@
+//! Why a backup, a restore or the maintenance of a repository failed.
+
+use thiserror::Error;
+
+pub(crate) type Result<T> = core::result::Result<T, Error>;
+
+/// After any of these, all listed backups are as they were.
+#[derive(Debug, Error)]
+pub enum Error {
+    /// Repeating the operation will not help.
+    #[error("{field}: {reason}")]
+    Invalid { field: &'static str, reason: String },
+    #[error("target {location} is unreachable, full or misconfigured: {error}")]
+    Target { location: String, error: Box<object_store::Error> },
+    /// Carries the object's path, or its description.
+    #[error("{0} is missing or damaged in the target; run `holdfast backup check`")]
+    Damaged(String),
+    #[error("the repository is locked by {0}; try again later")]
+    Locked(String),
+    #[error("the repository's lock could not be renewed in time; try again")]
+    LockExpired,
+    /// See [`crate::Created::missed_segments`].
+    #[error(
+        "{segments} MiB of {name} had changed unnoticed. The new backup is right, but earlier ones may not be; run `holdfast volume scrub`, and report it"
+    )]
+    MissedChanges { name: String, segments: u64 },
+    #[error(
+        "only {stored} of {expected} files were stored, so the backup was discarded; try again"
+    )]
+    Incomplete { stored: u64, expected: u64 },
+    #[error("{}; run `holdfast backup check`", .0.display_log())]
+    Format(Box<rustic_core::RusticError>),
+    #[error("{}", .0.message())]
+    Cluster(tonic::Status),
+}
+
+impl Error {
+    pub(crate) fn invalid(field: &'static str, reason: impl ToString) -> Self {
+        Self::Invalid { field, reason: reason.to_string() }
+    }
+
+    /// Whether the target has answered, but not with the right data.
+    pub(crate) fn is_damage(&self) -> bool {
+        matches!(self, Self::Damaged(_) | Self::Format(_))
+    }
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        Self::Cluster(status)
+    }
+}
+
+impl From<client::Error> for Error {
+    fn from(error: client::Error) -> Self {
+        Self::Cluster(error.to_status())
+    }
+}

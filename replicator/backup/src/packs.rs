@@ -1,0 +1,111 @@
+//! Keeps the index in line with the packs, and deletes the packs that no backup needs.
+
+use crate::backend::{Backend, Listing};
+use crate::error::{Error, Result};
+use crate::layout::object_path;
+use crate::lock::Mode;
+use crate::repository::Repository;
+use rustic_core::repofile::IndexFile;
+use rustic_core::{FileType, Id, LimitOption, PruneOptions, RepairIndexOptions};
+
+/// What the index says, beside what the target has.
+#[derive(Default)]
+pub(crate) struct Inventory {
+    /// The readable index files.
+    pub indexes: Listing,
+    pub damaged_indexes: Vec<Id>,
+    /// The packs that backups may use, with the sizes that they should have.
+    pub indexed: Listing,
+    pub present: Listing,
+    pub unindexed: Listing,
+}
+
+impl Inventory {
+    /// The indexed packs that are missing or have another size.
+    pub fn broken(&self) -> impl Iterator<Item = &Id> {
+        self.indexed.keys().filter(|id| self.present.get(id) != self.indexed.get(id))
+    }
+}
+
+impl Repository {
+    pub(crate) fn inventory(&self, backend: &Backend) -> Result<Inventory> {
+        let (rustic, present) = (self.rustic(backend)?, backend.listing(FileType::Pack)?);
+        let mut found = Inventory { unindexed: present.clone(), present, ..Inventory::default() };
+        for (id, size) in backend.listing(FileType::Index)? {
+            let index: IndexFile = match backend.explain(rustic.get_file(&id.into())) {
+                Err(error) if error.is_damage() => {
+                    found.damaged_indexes.push(id);
+                    continue;
+                }
+                read => read?,
+            };
+            found.indexes.insert(id, size);
+            found.indexed.extend(index.packs.iter().map(|pack| (*pack.id, pack.pack_size())));
+            for pack in index.packs.iter().chain(&index.packs_to_delete) {
+                found.unindexed.remove(&*pack.id);
+            }
+        }
+        backend.complete(FileType::Pack, &mut found.present, found.indexed.keys().copied())?;
+        self.target.check_mounted().map(|()| found)
+    }
+
+    /// Indexes the intact packs of interrupted backups, so that their data are not uploaded again.
+    /// Fails if a pack is gone, because a new backup would rely on it.
+    pub(crate) fn adopt_packs(&self, backend: &Backend) -> Result<()> {
+        let inventory = self.inventory(backend)?;
+        if let Some(id) = inventory.broken().next() {
+            return Err(Error::Damaged(object_path(FileType::Pack, id)));
+        }
+        let mut intact = Listing::new();
+        for (id, size) in inventory.unindexed {
+            match backend.verified(FileType::Pack, &id) {
+                Err(error) if error.is_damage() => {}
+                read => intact.extend([read.map(|_| (id, size))?]),
+            }
+        }
+        if intact.is_empty() {
+            return Ok(());
+        }
+        // Without any index to see, it can only add.
+        self.reindex(&backend.showing(FileType::Index, Listing::new()), intact)
+    }
+
+    /// Makes the index that `backend` lists describe exactly `packs`.
+    pub(crate) fn reindex(&self, backend: &Backend, packs: Listing) -> Result<()> {
+        let rustic = self.rustic(&backend.showing(FileType::Pack, packs))?;
+        backend.explain(rustic.repair_index(&RepairIndexOptions::default(), false))
+    }
+
+    /// Frees the space of deleted and interrupted backups, and returns the bytes freed. About 5 % of
+    /// the repository may remain unused.
+    ///
+    /// # Errors
+    /// [`Error::Locked`] if backups or restores keep running. Damage stops it before it deletes.
+    pub fn prune(&self) -> Result<u64> {
+        let (backend, _lock) = self.lock(Mode::Exclusive)?;
+        let stored = || {
+            Ok::<u64, Error>(backend.listing(FileType::Pack)?.into_values().map(u64::from).sum())
+        };
+        self.target.delete_partial_files()?;
+        // `rustic_core` overlooks unindexed packs unless it has to rewrite the index anyway.
+        self.adopt_packs(&backend)?;
+        backend.update_catalog(&[], &[])?;
+        let (rustic, before) = (self.rustic(&backend)?, stored()?);
+        // Repacking needs free space, so the packs that are wholly unused go first.
+        for max_repack in [LimitOption::Percentage(0), LimitOption::Unlimited] {
+            // One pass marks packs. The next lists the backups again, and deletes what is still unused.
+            for max_repack in [max_repack, LimitOption::Percentage(0)] {
+                let options =
+                    PruneOptions::default().keep_delete(jiff::Span::new()).max_repack(max_repack);
+                let plan = backend.explain(rustic.prune_plan(&options))?;
+                let marks =
+                    plan.stats.packs.unused + plan.stats.packs.repack + plan.stats.packs_unref;
+                backend.explain(rustic.prune(&options, plan))?;
+                if marks == 0 {
+                    break;
+                }
+            }
+        }
+        Ok(before.saturating_sub(stored()?))
+    }
+}

@@ -1,0 +1,320 @@
+//! A repository under faults of its target and of its source. tests/e2e has real servers and volumes.
+#![allow(clippy::unwrap_used)]
+
+mod store;
+
+use crate::backend::Backend;
+use crate::error::Result;
+use crate::lock::Mode;
+use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target, newest};
+use core::time::Duration;
+use rustic_core::FileType;
+use std::sync::LazyLock;
+use store::{Fault, Store};
+use tokio::runtime::Runtime;
+use types::REGION;
+
+/// A volume with one short segment for each letter. `.` is a hole, and `!` cannot be read.
+struct Letters {
+    data: &'static str,
+    /// What the cluster believes it to contain. It is also the snapshot's id.
+    map: &'static str,
+    day: u64,
+}
+
+impl Source for Letters {
+    fn manifest(&self) -> Manifest {
+        let (size_bytes, unix_ms) = (self.data.len() as u64 * REGION, self.day * 86_400_000);
+        Manifest { snapshot_id: self.map.into(), size_bytes, unix_ms, ..Manifest::default() }
+    }
+
+    fn changed(&self, base: &str) -> Result<Option<Vec<u32>>> {
+        let pairs = self.map.bytes().zip(base.bytes().chain(core::iter::repeat(b'.')));
+        Ok(Some(
+            (0..).zip(pairs).filter(|(_, (new, old))| new != old).map(|(index, _)| index).collect(),
+        ))
+    }
+
+    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Vec<u8>>> + 'a> {
+        Box::new(segments.iter().map(|index| match self.data.as_bytes()[*index as usize] {
+            b'!' => Err(tonic::Status::data_loss("unreadable").into()),
+            b'.' => Ok(vec![0; 4096]),
+            letter => Ok(vec![letter; 4096]),
+        }))
+    }
+}
+
+struct Fixture {
+    store: Store,
+    repository: Repository,
+}
+
+fn target(store: &Store) -> Target {
+    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
+    let _entered = RUNTIME.enter();
+    Target::of("test".into(), store.clone())
+}
+
+impl Fixture {
+    fn with(backups: &[&'static str]) -> Self {
+        static EMPTY: LazyLock<Fixture> = LazyLock::new(|| {
+            let store = Store::default();
+            Fixture { repository: Repository::create(&target(&store), "key").unwrap(), store }
+        });
+        let fixture = EMPTY.fork();
+        (0..).zip(backups).for_each(|(day, data)| drop(fixture.back_up(data, day).unwrap()));
+        fixture
+    }
+
+    /// A copy without faults, after all locks have expired.
+    fn fork(&self) -> Self {
+        let store = self.store.fork();
+        let fork = Self {
+            repository: Repository { target: target(&store), key: self.repository.key.clone() },
+            store,
+        };
+        fork.objects("locks").iter().for_each(|it| fork.repository.target.delete(it).unwrap());
+        fork
+    }
+
+    fn objects(&self, folder: &str) -> Vec<String> {
+        self.repository
+            .target
+            .list(folder)
+            .unwrap()
+            .iter()
+            .map(|it| it.location.to_string())
+            .collect()
+    }
+
+    fn back_up(&self, data: &'static str, day: u64) -> Result<Created> {
+        Ok(self
+            .repository
+            .back_up(&[&Letters { data, map: data, day }], false, &|_, _| ())?
+            .remove(0))
+    }
+
+    /// What each listed backup contains.
+    fn contents(&self) -> Vec<String> {
+        let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
+        let read = |backup: &Backup| {
+            let segments = files.children(files.folders(backup).unwrap().get(&0)).unwrap();
+            let letter = |index| {
+                segments.get(&index).map_or('.', |file| files.read(file).unwrap()[0].into())
+            };
+            (0..(backup.manifest.size_bytes / REGION) as u32).map(letter).collect()
+        };
+        self.repository.list().unwrap().iter().map(read).collect()
+    }
+
+    fn problems(&self, depth: Depth) -> Vec<(String, usize)> {
+        self.repository
+            .check(depth, &|_, _| ())
+            .unwrap()
+            .into_iter()
+            .map(|it| (it.object, it.backups.len()))
+            .collect()
+    }
+
+    /// Runs `operation` with faults at each of its requests, and passes what is left to `verify`.
+    fn sweep(&self, operation: impl Fn(&Self) -> Result<()>, verify: impl Fn(&Self, bool)) {
+        let counted = self.fork();
+        operation(&counted).unwrap();
+        for fault in (0..counted.store.set(Fault::None))
+            .flat_map(|it| [Fault::AwayAfter(it), Fault::ErrorAfter(it)])
+        {
+            let fixture = self.fork();
+            fixture.store.set(fault);
+            let result = operation(&fixture);
+            println!("{fault:?}: {result:?}");
+            assert!(
+                matches!(result, Ok(()) | Err(Error::Target { .. })),
+                "an outage is not damage"
+            );
+            let left = fixture.fork();
+            verify(&left, result.is_ok());
+            left.repository.delete(&left.repository.list().unwrap()).unwrap();
+            left.repository.prune().unwrap();
+            assert_eq!(
+                [left.objects("data"), left.objects("index"), left.objects("locks")].concat(),
+                [""; 0]
+            );
+        }
+    }
+}
+
+#[test]
+fn only_changes_are_read_and_each_backup_stands_alone() {
+    let fixture = Fixture::with(&[]);
+    let history = [("abc.", 3), ("aBc.", 1), ("a.cd", 1), ("abcd.e", 2), ("......", 0)];
+    for (day, (data, read)) in (0..).zip(history) {
+        assert_eq!(fixture.back_up(data, day).unwrap().read_bytes, read * REGION, "{data}");
+    }
+    fixture.back_up("a.cd", 2).unwrap();
+    assert_eq!(fixture.contents(), history.map(|(data, _)| data));
+    fixture.repository.delete(&fixture.repository.list().unwrap()[..2]).unwrap();
+    assert!(fixture.repository.prune().unwrap() > 0);
+    assert_eq!(fixture.contents(), ["a.cd", "abcd.e", "......"]);
+}
+
+#[test]
+fn a_change_that_the_map_lacks_is_found_after_30_days() {
+    let fixture = Fixture::with(&["abc"]);
+    for (data, map, day, missed) in [("Xbd", "abd", 29, 0), ("Xbe", "abe", 30, 1)] {
+        let created = fixture.repository.back_up(&[&Letters { data, map, day }], false, &|_, _| ());
+        assert_eq!(created.unwrap()[0].missed_segments, missed);
+    }
+    assert_eq!(fixture.contents(), ["abc", "abd", "Xbe"]);
+}
+
+#[test]
+fn no_member_of_a_group_is_listed_if_one_cannot_be_read() {
+    let fixture = Fixture::with(&[]);
+    let [good, bad] = ["ab", "c!d"].map(|data| Letters { data, map: data, day: 0 });
+    assert!(matches!(
+        fixture.repository.back_up(&[&good, &bad], false, &|_, _| ()),
+        Err(Error::Cluster(_))
+    ));
+    assert_eq!(fixture.objects("snapshots"), [""; 0]);
+}
+
+#[test]
+fn a_backup_may_fail_at_any_request() {
+    Fixture::with(&["abc"]).sweep(
+        |it| it.back_up("aXc", 1).map(drop),
+        |it, succeeded| {
+            assert!(it.contents() == ["abc", "aXc"] || (!succeeded && it.contents() == ["abc"]));
+            assert_eq!(it.problems(Depth::Full), []);
+            it.back_up("aXc", 1).unwrap();
+            assert_eq!(it.contents(), ["abc", "aXc"]);
+        },
+    );
+}
+
+#[test]
+fn pruning_may_fail_at_any_request() {
+    let fixture = Fixture::with(&["abc", "aXY"]);
+    let all = fixture.repository.list().unwrap();
+    let prune = |it: &Fixture| {
+        it.repository.delete(&all[..1]).and_then(|()| it.repository.prune()).map(drop)
+    };
+    fixture.sweep(prune, |it, succeeded| {
+        assert!(it.contents() == ["aXY"] || (!succeeded && it.contents() == ["abc", "aXY"]));
+        assert_eq!(it.problems(Depth::Full), []);
+        // These data may be marked for deletion.
+        it.back_up("cba", 2).unwrap();
+        it.repository.prune().unwrap();
+        assert_eq!(it.contents().last().unwrap(), "cba");
+    });
+}
+
+#[test]
+fn an_incomplete_listing_deletes_nothing() {
+    for folder in ["snapshots", "index", "data"] {
+        let fixture = Fixture::with(&["abc", "aXY"]);
+        fixture.store.set(Fault::Hides(folder));
+        let _ = fixture.repository.prune();
+        fixture.problems(Depth::Repair);
+        assert_eq!(fixture.fork().contents(), ["abc", "aXY"], "{folder}");
+    }
+}
+
+#[test]
+fn a_write_that_the_target_has_dropped_is_noticed() {
+    for folder in ["snapshots", "index", "data"] {
+        let fixture = Fixture::with(&["abc", "aXY"]);
+        fixture.repository.delete(&fixture.repository.list().unwrap()[..1]).unwrap();
+        fixture.store.set(Fault::Drops(folder));
+        assert!(fixture.back_up("aXZ", 2).is_err());
+        let _ = fixture.repository.prune();
+        assert_eq!(fixture.contents(), ["aXY"], "{folder}");
+        assert_eq!(fixture.problems(Depth::Full), []);
+    }
+}
+
+#[test]
+fn packs_of_an_interrupted_backup_are_not_uploaded_again() {
+    let fixture = Fixture::with(&[]);
+    fixture.store.set(Fault::Drops("index"));
+    assert!(fixture.back_up("abc", 0).is_err());
+    assert_eq!(fixture.fork().back_up("abc", 0).unwrap().uploaded_bytes, 0);
+}
+
+#[test]
+fn any_damaged_object_is_found_and_backups_work_again_after_a_repair() {
+    let intact = Fixture::with(&["abc", "abX"]);
+    let mut affected = Vec::new();
+    for object in ["data", "index", "snapshots"].into_iter().flat_map(|it| intact.objects(it)) {
+        for is_missing in [false, true] {
+            let fixture = intact.fork();
+            let target = &fixture.repository.target;
+            let mut bytes = target.get(&object).unwrap().unwrap().to_vec();
+            bytes[20] ^= 1;
+            if is_missing { target.delete(&object) } else { target.put(&object, bytes) }.unwrap();
+            let found = fixture.problems(Depth::Repair);
+            let name =
+                if is_missing && object.starts_with("index") { "an index entry" } else { &object };
+            let (_, backups) = found.iter().find(|it| it.0 == name).expect(name);
+            affected.extend(object.starts_with("data").then_some(*backups));
+
+            fixture.back_up("abXd", 2).unwrap();
+            for problem in fixture.repository.check(Depth::Full, &|_, _| ()).unwrap() {
+                fixture.repository.delete(&problem.backups).unwrap();
+            }
+            fixture.repository.prune().unwrap();
+            assert_eq!(fixture.contents().last().unwrap(), "abXd");
+            assert_eq!(fixture.problems(Depth::Full), []);
+        }
+    }
+    affected.sort_unstable();
+    assert_eq!(affected, [1, 1, 1, 1, 1, 1, 2, 2], "only the first pack of data is shared");
+}
+
+#[test]
+fn only_shared_locks_coexist() {
+    use Mode::{Exclusive, Shared};
+    let fixture = Fixture::with(&[]);
+    let lock = |mode| fixture.repository.locks().acquire(mode, Duration::ZERO);
+    for (first, second) in
+        [(Shared, Shared), (Shared, Exclusive), (Exclusive, Shared), (Exclusive, Exclusive)]
+    {
+        let _held = lock(first).unwrap();
+        assert_eq!(lock(second).is_ok(), (first, second) == (Shared, Shared));
+    }
+    fixture.store.set(Fault::Hides("locks"));
+    assert!(lock(Exclusive).is_err());
+}
+
+#[test]
+fn a_repository_is_created_once_and_never_over_data() {
+    let store = Store::default();
+    let create = || Repository::create(&target(&store), "key").map(|it| it.key.encrypt);
+    store.set(Fault::Drops("config"));
+    let _ = create();
+    store.set(Fault::None);
+    let [one, other] = std::thread::scope(|scope| {
+        [scope.spawn(create), scope.spawn(create)].map(|it| it.join().unwrap().unwrap())
+    });
+    assert_eq!(one, other);
+    assert_eq!(Backend::new(&target(&store), None).listing(FileType::Key).unwrap().len(), 1);
+
+    let target = Fixture::with(&["a"]).repository.target;
+    target.delete("config").unwrap();
+    assert!(matches!(Repository::create(&target, "key"), Err(Error::Damaged(_))));
+}
+
+#[test]
+fn a_partly_published_group_is_passed_over() {
+    let backup = |(name, unix_ms): (&str, u64)| Backup {
+        manifest: Manifest {
+            volume: name.into(),
+            unix_ms,
+            taken_with: vec!["data".into(), "wal".into()],
+            ..Manifest::default()
+        },
+        snapshot: Default::default(),
+        tree: Default::default(),
+    };
+    let all = [("data", 2), ("data", 1), ("wal", 1), ("wal", 2)].map(backup);
+    assert_eq!([2, 3, 4].map(|count| newest(&all[..count])["data"].manifest.unix_ms), [2, 1, 2]);
+}

@@ -1,0 +1,121 @@
+//! An object store in memory that misbehaves on request.
+
+use futures::stream::{BoxStream, StreamExt as _, TryStreamExt as _};
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+};
+use std::future::ready;
+use std::sync::{Arc, Mutex};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub enum Fault {
+    #[default]
+    None,
+    /// After this many requests, all fail. That is also what a kill leaves.
+    AwayAfter(usize),
+    /// After this many requests, one fails.
+    ErrorAfter(usize),
+    /// Listings omit this folder.
+    Hides(&'static str),
+    /// Writes to this folder are acknowledged and dropped.
+    Drops(&'static str),
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Store {
+    pub objects: Arc<InMemory>,
+    /// With the requests since it was set.
+    fault: Arc<Mutex<(Fault, usize)>>,
+}
+
+impl Store {
+    /// Returns the number of requests since the last call.
+    pub fn set(&self, fault: Fault) -> usize {
+        core::mem::replace(&mut *self.fault.lock().unwrap(), (fault, 0)).1
+    }
+
+    pub fn fork(&self) -> Self {
+        Self { objects: self.objects.fork().into(), ..Self::default() }
+    }
+
+    fn request(&self) -> Result<Fault> {
+        let (fault, requests) = &mut *self.fault.lock().unwrap();
+        *requests += 1;
+        let fails = match *fault {
+            Fault::AwayAfter(count) => *requests > count,
+            Fault::ErrorAfter(count) => *requests == count + 1,
+            _ => false,
+        };
+        if fails {
+            Err(object_store::Error::Generic { store: "test", source: "away".into() })
+        } else {
+            Ok(*fault)
+        }
+    }
+}
+
+impl core::fmt::Display for Store {
+    fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
+        self.objects.fmt(f)
+    }
+}
+
+#[tonic::async_trait]
+impl ObjectStore for Store {
+    async fn put_opts(
+        &self,
+        path: &Path,
+        payload: PutPayload,
+        options: PutOptions,
+    ) -> Result<PutResult> {
+        match self.request()? {
+            Fault::Drops(folder) if path.as_ref().starts_with(folder) => {
+                InMemory::new().put_opts(path, payload, options).await
+            }
+            _ => self.objects.put_opts(path, payload, options).await,
+        }
+    }
+
+    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
+        self.request()?;
+        self.objects.get_opts(path, options).await
+    }
+
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Result<Path>>,
+    ) -> BoxStream<'static, Result<Path>> {
+        let store = self.clone();
+        self.objects
+            .delete_stream(paths.and_then(move |path| ready(store.request().map(|_| path))).boxed())
+    }
+
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
+        match self.request() {
+            Err(error) => futures::stream::iter([Err(error)]).boxed(),
+            Ok(Fault::Hides(folder)) if prefix == Some(&folder.into()) => {
+                futures::stream::empty().boxed()
+            }
+            Ok(_) => self.objects.list(prefix),
+        }
+    }
+
+    async fn put_multipart_opts(
+        &self,
+        _: &Path,
+        _: PutMultipartOptions,
+    ) -> Result<Box<dyn MultipartUpload>> {
+        unreachable!("a killed mover would leave its parts behind")
+    }
+
+    async fn list_with_delimiter(&self, _: Option<&Path>) -> Result<ListResult> {
+        unreachable!()
+    }
+
+    async fn copy_opts(&self, _: &Path, _: &Path, _: CopyOptions) -> Result<()> {
+        unreachable!()
+    }
+}

@@ -1,0 +1,156 @@
+//! `holdfast backup create` and `upload`.
+
+use super::repository::{RepositoryOptions, check_version, to_json, wait};
+use crate::output::{Output, Table, size};
+use crate::progress::{Progress, Unit};
+use crate::target::TargetOptions;
+use crate::tunnel;
+use anyhow::{Context as _, Result};
+use backup::{Created, Repository, SnapshotSource, Source};
+use client::api::Volume;
+use client::backup::{MANUAL, Series};
+use client::credentials::secret::digest;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+/// The labels of each claim, by `namespace/name`.
+type Labels = BTreeMap<String, BTreeMap<String, String>>;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct CreateArguments {
+    /// Volume ids, names or claims.
+    #[arg(required = true)]
+    volumes: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct UploadArguments {
+    /// Snapshot ids.
+    #[arg(required = true)]
+    snapshots: Vec<String>,
+    #[command(flatten)]
+    common: Common,
+    /// The schedule whose retention applies to the backups.
+    #[arg(long, default_value = "", hide = true)]
+    schedule: String,
+    /// The labels of the claims, as JSON.
+    #[arg(long, default_value = "{}", hide = true)]
+    labels: String,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+struct Common {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Read all data, and compare them with the last backup. This happens every 30 days anyway.
+    #[arg(long)]
+    full: bool,
+    /// Create a repository if there is none, even if the target has had one.
+    #[arg(long)]
+    init: bool,
+}
+
+pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Output) -> Result<()> {
+    let CreateArguments { volumes, common } = arguments;
+    let series = Series::of_backups(&format!(
+        "{MANUAL}{}",
+        &digest(common.repository.target()?.location().as_bytes())[..8]
+    ));
+    let (client, _tunnel) = wait(tunnel::connect(options))?;
+    check_version(&client)?;
+    let volumes =
+        volumes.iter().map(|name| wait(client.find_volume(name))).collect::<Result<Vec<_>, _>>()?;
+    let labels = labels(options, &volumes)?;
+    let is_new =
+        common.init || !wait(client.all_snapshots(""))?.iter().any(|it| series.contains(it));
+    let advice = "it has had one, so check that it is mounted, or start again with --init";
+    let repository = common.repository.open_or_create(is_new.then_some(()).ok_or(advice))?;
+
+    let ids = Vec::from_iter(volumes.into_iter().map(|it| it.volume_id));
+    let name = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.6f").to_string();
+    let group = wait(series.take(&client, &name, &ids))?;
+    wait(series.delete_leftovers(&client, &group))?;
+    let sources = group
+        .snapshots
+        .iter()
+        .map(|it| SnapshotSource::open(&client, &it.snapshot_id, "", &labels));
+    let created = back_up(&repository, &sources.collect::<Result<Vec<_>, _>>()?, common.full)
+        .inspect_err(|_| {
+            // Otherwise the next backup deletes it.
+            let _ = wait(client.delete_group_snapshot(&group.group_id));
+        })?;
+    wait(series.backed_up(&client, &group))
+        .context("the backup is complete, but the cluster has not recorded it")?;
+    report(&created, output)
+}
+
+pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Output) -> Result<()> {
+    let UploadArguments { snapshots, common, schedule, labels } = arguments;
+    let labels = serde_json::from_str(labels).context("--labels")?;
+    let (client, _tunnel) = wait(tunnel::connect(options))?;
+    let sources = snapshots
+        .iter()
+        .map(|id| SnapshotSource::open(&client, id, schedule, &labels))
+        .collect::<Result<Vec<_>, _>>()?;
+    let advice =
+        "check that it is mounted; to start a new one, pass --init or recreate the BackupTarget";
+    let repository = common.repository.open_or_create(common.init.then_some(()).ok_or(advice))?;
+    report(&back_up(&repository, &sources, common.full)?, output)
+}
+
+fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
+    let mut labels = Labels::new();
+    let Some(kubectl) = options.kubernetes()? else { return Ok(labels) };
+    for (namespace, name) in volumes.iter().filter_map(|it| it.claim.split_once('/')) {
+        let mut claim = kubectl
+            .find(&["persistentvolumeclaim", "-n", namespace, "--", name])?
+            .unwrap_or_default();
+        labels.insert(
+            format!("{namespace}/{name}"),
+            serde_json::from_value(claim["metadata"]["labels"].take()).unwrap_or_default(),
+        );
+    }
+    Ok(labels)
+}
+
+fn back_up(
+    repository: &Repository,
+    sources: &[SnapshotSource],
+    full: bool,
+) -> Result<Vec<Created>> {
+    let progress =
+        Progress::begin("backup", Unit::Bytes, "the next backup reuses what was uploaded");
+    let sources = Vec::from_iter(sources.iter().map(|it| it as &dyn Source));
+    Ok(repository.back_up(&sources, full, &|done, all| progress.bytes(done, all, ""))?)
+}
+
+fn report(created: &[Created], output: Output) -> Result<()> {
+    let (mut table, mut all) =
+        (Table::new(&["ID", "CLAIM OR NAME", "DATA", "READ", "UPLOADED"]), Vec::new());
+    for &Created { ref backup, read_bytes, uploaded_bytes, .. } in created {
+        table.row([
+            backup.id(),
+            backup.manifest.name().into(),
+            size(backup.manifest.data_bytes),
+            size(read_bytes),
+            size(uploaded_bytes),
+        ]);
+        let mut fields = to_json(backup);
+        (fields["read_bytes"], fields["uploaded_bytes"]) =
+            (json!(read_bytes), json!(uploaded_bytes));
+        all.push(fields);
+    }
+    output.show(&json!(all), || table)?;
+    let Some(Created { backup, missed_segments, .. }) =
+        created.iter().find(|it| it.missed_segments > 0)
+    else {
+        return Ok(());
+    };
+    Err(backup::Error::MissedChanges {
+        name: backup.manifest.name().into(),
+        segments: *missed_segments,
+    }
+    .into())
+}

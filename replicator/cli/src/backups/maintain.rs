@@ -1,0 +1,158 @@
+//! `holdfast backup list`, `check`, `delete` and `prune`, which need no cluster.
+
+use super::repository::{RepositoryOptions, is_called, not_found, show, to_json};
+use crate::confirm::Confirmation;
+use crate::output::{Output, Table, rfc3339, size};
+use crate::progress::{Progress, Unit};
+use anyhow::{Context as _, Result, ensure};
+use backup::{Backup, Depth, Problem, Repository};
+use client::backup::{Retention, parse_age};
+use core::num::NonZeroUsize;
+use core::time::Duration;
+use serde_json::json;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct ListArguments {
+    /// List only the backups of this volume or claim (NAMESPACE/NAME).
+    name: Option<String>,
+    #[command(flatten)]
+    repository: RepositoryOptions,
+}
+
+pub fn list(arguments: &ListArguments, output: Output) -> Result<()> {
+    let mut backups = arguments.repository.open()?.list()?;
+    backups.retain(|it| arguments.name.iter().all(|name| is_called(it, name)));
+    show(&backups, output)
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct CheckArguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Do not download the data. This finds missing objects, but little damage.
+    #[arg(long)]
+    quick: bool,
+    /// Move damaged objects aside, so that the next backups store their data again.
+    #[arg(long, conflicts_with = "quick")]
+    repair: bool,
+}
+
+pub fn check(arguments: &CheckArguments, output: Output) -> Result<()> {
+    let repository = arguments.repository.open()?;
+    let progress = Progress::begin("check", Unit::Bytes, "run the command again");
+    let check = |depth| repository.check(depth, &|done, all| progress.bytes(done, all, ""));
+    if arguments.repair {
+        check(Depth::Repair)?
+            .iter()
+            .for_each(|it| progress.above(|| eprintln!("{} was damaged or missing.", it.object)));
+    }
+    let problems =
+        check(if arguments.quick || arguments.repair { Depth::Quick } else { Depth::Full })?;
+    drop(progress);
+    if problems.is_empty() && !output.json {
+        return output.line("No damage was found.");
+    }
+    let (mut table, mut all) =
+        (Table::new(&["DAMAGED OR MISSING", "BACKUP", "CLAIM OR NAME", "TIME"]), Vec::new());
+    for Problem { object, backups } in &problems {
+        all.push(
+            json!({ "object": object, "backups": Vec::from_iter(backups.iter().map(to_json)) }),
+        );
+        if backups.is_empty() {
+            table.row([
+                object.clone(),
+                object.strip_prefix("snapshots/").map_or("-", |id| &id[..16]).into(),
+            ]);
+        }
+        for it in backups {
+            table.row([
+                object.clone(),
+                it.id(),
+                it.manifest.name().into(),
+                rfc3339(it.manifest.unix_ms),
+            ]);
+        }
+    }
+    output.show(&json!(all), || table)?;
+    let first = if arguments.repair { "" } else { "run `holdfast backup check --repair`, " };
+    ensure!(
+        problems.is_empty(),
+        "the repository is damaged; {first}back up these volumes again, and delete the backups that stay damaged"
+    );
+    Ok(())
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct DeleteArguments {
+    /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for all its backups.
+    #[arg(required = true)]
+    backups: Vec<String>,
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub fn delete(arguments: &DeleteArguments, output: Output) -> Result<()> {
+    let repository = arguments.repository.open()?;
+    let mut backups = repository.list()?;
+    for name in &arguments.backups {
+        ensure!(backups.iter().any(|it| is_called(it, name)), not_found(name));
+    }
+    backups.retain(|it| arguments.backups.iter().any(|name| is_called(it, name)));
+    remove(&repository, &backups, arguments.confirmation, output)
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct PruneArguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+    /// Keep this many backups of each volume. Without a --keep option, all are kept.
+    #[arg(long, value_name = "COUNT")]
+    keep_last: Option<NonZeroUsize>,
+    /// Keep those that are at most this much older than the volume's newest, such as 30d.
+    #[arg(long, value_name = "AGE", value_parser = parse_age)]
+    keep_within: Option<Duration>,
+    /// Apply the rule to the backups of this schedule [default: to the manual ones].
+    #[arg(long, value_name = "NAME")]
+    schedule: Option<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub fn prune(arguments: &PruneArguments, output: Output) -> Result<()> {
+    let repository = arguments.repository.open()?;
+    let retention = Retention { count: arguments.keep_last, within: arguments.keep_within };
+    // By id: the backups of a new, empty volume must not push out those of its claim's earlier volume.
+    let mut volumes = BTreeMap::<_, Vec<_>>::new();
+    for backup in repository.list()? {
+        if backup.manifest.schedule == arguments.schedule.as_deref().unwrap_or_default() {
+            volumes.entry(backup.manifest.volume_id.clone()).or_default().push(backup);
+        }
+    }
+    let expired =
+        volumes.into_values().flat_map(|all| retention.expired(all, |it| it.manifest.unix_ms));
+    remove(&repository, &Vec::from_iter(expired), arguments.confirmation, output)
+}
+
+fn remove(
+    repository: &Repository,
+    backups: &[Backup],
+    confirmation: Confirmation,
+    output: Output,
+) -> Result<()> {
+    if output.json || !backups.is_empty() {
+        show(backups, output)?;
+    }
+    if (Confirmation { yes: confirmation.yes || backups.is_empty(), ..confirmation })
+        .ask("Delete these backups permanently?")?
+    {
+        repository.delete(backups)?;
+        let freed = repository
+            .prune()
+            .context("the unused space is left for the next `holdfast backup prune`")?;
+        eprintln!("Backups deleted: {}. Space freed: {}.", backups.len(), size(freed));
+    }
+    Ok(())
+}

@@ -1,0 +1,136 @@
+//! The options that select a repository, and what the backup commands share.
+
+use crate::output::{Output, Table, size, timestamp};
+use anyhow::{Context as _, Result, ensure};
+use backup::{Backup, Error, Repository, Target};
+use client::Client;
+use client::api::ClusterView;
+use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct RepositoryOptions {
+    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS.
+    #[arg(long, value_name = "DIR_OR_URL", env = "HOLDFAST_BACKUP_TARGET")]
+    target: String,
+    /// File with the key that encrypts the backups, as text. Keep a copy outside the cluster.
+    #[arg(long, value_name = "FILE", env = "HOLDFAST_BACKUP_KEY_FILE")]
+    key_file: PathBuf,
+    /// File with the lines AWS_ACCESS_KEY_ID=…, AWS_SECRET_ACCESS_KEY=… and optionally AWS_REGION=…, or
+    /// a directory with files of those names [default: the environment].
+    #[arg(long, value_name = "PATH")]
+    s3_credentials: Option<PathBuf>,
+    /// Also trust this CA certificate (PEM) for HTTPS.
+    #[arg(long, value_name = "FILE")]
+    ca_file: Option<PathBuf>,
+}
+
+impl RepositoryOptions {
+    pub fn target(&self) -> Result<Target> {
+        let mut settings = self.settings().context("--s3-credentials")?;
+        if let Some(file) = &self.ca_file {
+            settings
+                .insert("CA_CERTIFICATE".into(), fs::read_to_string(file).context("--ca-file")?);
+        }
+        Ok(Target::new(&self.target, &settings)?)
+    }
+
+    fn settings(&self) -> Result<BTreeMap<String, String>> {
+        let from_file = |it: fs::DirEntry| {
+            Some((it.file_name().into_string().ok()?, fs::read_to_string(it.path()).ok()?))
+        };
+        let from_line = |line: &str| {
+            let (name, value) = line.trim_start_matches("export ").split_once('=')?;
+            Some((name.trim().to_uppercase(), value.trim().trim_matches(['"', '\'']).to_owned()))
+        };
+        Ok(match &self.s3_credentials {
+            Some(path) if path.is_dir() => {
+                fs::read_dir(path)?.flatten().filter_map(from_file).collect()
+            }
+            Some(path) => fs::read_to_string(path)?.lines().filter_map(from_line).collect(),
+            None => std::env::vars_os()
+                .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+                .collect(),
+        })
+    }
+
+    pub fn open(&self) -> Result<Repository> {
+        self.open_or_create(Err("check its name, and that it is mounted"))
+    }
+
+    /// `create` is the advice to give if a missing repository must not be created.
+    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
+        let text = fs::read_to_string(&self.key_file).map_err(|error| {
+            invalid("key", format!("{error}; --key-file, or `key` in the target's Secret, needs text such as from `openssl rand -base64 32`"))
+        })?;
+        // As restic reads a password file.
+        let key = text.trim_start_matches('\u{feff}').trim();
+        ensure!(!key.is_empty(), invalid("key", "it is empty".into()));
+        let target = self.target()?;
+        if let Some(repository) = Repository::open(&target, key)? {
+            return Ok(repository);
+        }
+        let location = target.location();
+        create.map_err(|advice| {
+            invalid("target", format!("{location} has no repository; {advice}"))
+        })?;
+        let repository = Repository::create(&target, key)?;
+        eprintln!("Created a repository at {location}. It cannot be restored without the key.");
+        Ok(repository)
+    }
+}
+
+pub fn invalid(field: &'static str, reason: String) -> Error {
+    Error::Invalid { field, reason }
+}
+
+/// These commands run on a blocking thread.
+pub fn wait<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(future)
+}
+
+pub fn check_version(client: &Client) -> Result<()> {
+    ensure!(
+        wait(client.view_cluster(ClusterView::NeedsAttention))?.version >= CLUSTER_VERSION,
+        NOT_FINALIZED
+    );
+    Ok(())
+}
+
+/// Whether `text` is the backup's claim, its volume or its id.
+pub fn is_called(backup: &Backup, text: &str) -> bool {
+    backup.manifest.name() == text || backup.manifest.volume == text || backup.has_id(text)
+}
+
+pub fn not_found(text: &str) -> Error {
+    invalid("backup", format!("the target has none for {text:?}; see `holdfast backup list`"))
+}
+
+pub fn to_json(backup: &Backup) -> Value {
+    let mut fields = json!(backup.manifest);
+    fields["id"] = json!(backup.id());
+    fields["encrypted"] = json!(backup.manifest.wrapped_key.is_some());
+    fields.as_object_mut().and_then(|all| all.remove("wrapped_key"));
+    fields
+}
+
+pub fn show(backups: &[Backup], output: Output) -> Result<()> {
+    output.show(&backups.iter().map(to_json).collect(), || {
+        let mut table = Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "SCHEDULE"]);
+        for backup @ Backup { manifest, .. } in backups {
+            let time = format!("{:.0}", timestamp(manifest.unix_ms));
+            table.row([
+                backup.id(),
+                manifest.name().into(),
+                time,
+                size(manifest.size_bytes),
+                size(manifest.data_bytes),
+                manifest.schedule.clone(),
+            ]);
+        }
+        table
+    })
+}

@@ -1,0 +1,37 @@
+//! Describes the backups of a cluster for `status` and the web UI.
+
+use crate::observation::Observation;
+
+/// One sentence each about the volumes with a backup, with an overdue one, and with none.
+#[must_use]
+pub fn describe_backups(seen: &Observation) -> Vec<String> {
+    let Some(backups) = &seen.cluster.backups else { return Vec::new() };
+    let list = |title: &str, names: &[String], count: u64| {
+        let more = match count.saturating_sub(names.len() as u64) {
+            0 => String::new(),
+            more => format!(" and {more} more"),
+        };
+        (count > 0).then(|| format!("{title}: {}{more}", names.join(", ")))
+    };
+    let age = match seen.unix_ms.saturating_sub(backups.oldest_unix_ms) / 60_000 {
+        minutes @ ..120 => format!("{minutes} min"),
+        minutes @ ..4320 => format!("{} h", minutes / 60),
+        minutes => format!("{} days", minutes / 1440),
+    };
+    let (count, all) = (backups.backed_up_count, backups.backed_up_count + backups.missing_count);
+    let lines = [
+        (count > 0).then(|| {
+            format!(
+                "backed up: {count} of {all} volumes; least recently {}, {age} ago",
+                backups.oldest
+            )
+        }),
+        list(
+            "BACKUP OVERDUE (see `kubectl get backupschedules`)",
+            &backups.overdue,
+            backups.overdue_count,
+        ),
+        list("no backup", &backups.missing, backups.missing_count),
+    ];
+    lines.into_iter().flatten().collect()
+}

@@ -1,0 +1,36 @@
+//! Raises a new cluster to the newest version. It has never run an older release, so there is
+//! nothing to roll back to (R33).
+
+use super::node::{Node, peer};
+use core::time::Duration;
+use metadata::{Lineage, Versions};
+use std::sync::Arc;
+use tokio::time::{Instant, sleep};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+
+/// Does nothing unless the cluster's first event happens while this daemon runs.
+pub(super) async fn finalize(node: Arc<Node>) {
+    let (started, mut applied) = (Instant::now(), node.meta.watch());
+    drop(applied.wait_for(|_| node.meta.state().last_event > 0).await);
+    let first = node.meta.state().events.get(&1).map(|it| Duration::from_millis(it.unix_ms));
+    let age = first.and_then(|first| hostio::clock::unix_time().checked_sub(first));
+    if age.is_none_or(|age| age > started.elapsed()) {
+        return;
+    }
+    let newest = Versions::SUPPORTED.newest;
+    while applied.wait_for(|_| node.meta.state().attainable_version() >= newest).await.is_ok() {
+        let state = node.meta.state();
+        if state.version >= newest || state.lineage != Lineage::default() {
+            return;
+        }
+        if let Some(Ok(leader)) =
+            node.meta.raft_status().leader.map(|id| peer(&node, id, CALL_TIMEOUT))
+            && let Err(error) = leader.finalize_upgrade(newest.0, false).await
+        {
+            tracing::debug!(%error, "cannot raise the version of the new cluster yet");
+        }
+        sleep(RETRY_BACKOFF).await;
+    }
+}

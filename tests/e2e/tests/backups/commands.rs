@@ -1,0 +1,169 @@
+//! The commands of docs/backup.md on each kind of target, and what they refuse.
+
+use crate::support::{MIB, S3, Site};
+use client::api::create_volume_request::Source;
+use client::api::{CreateVolumeRequest, RestoreBegin};
+use client::credentials::{Credentials, Registrar, Subject, enrolment};
+
+const WITHOUT_HOLDFAST: &str = "Restore without Holdfast";
+
+fn round_trip(site: &Site) {
+    site.documented("The command line", 0);
+    let first = site.checksum("db");
+    assert_eq!(site.checksum("db-copy"), first);
+    site.sh("holdfast volume delete db-copy");
+    site.write(8, 2);
+    assert_eq!(site.backup("create db")[0]["read_bytes"], 2 * MIB);
+    assert_eq!(site.restored(site.backup("list db")[0]["id"].as_str().unwrap()), first);
+    assert_eq!(site.backup("prune --keep-last 1 --yes").len(), 1);
+    site.documented(WITHOUT_HOLDFAST, 0);
+    site.sh("restic check --read-data; cmp db.img $DB");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s3_servers_store_backups_that_restic_restores() {
+    let mut site = Site::new(32).await;
+    site.write(0, 20);
+    for (kind, target) in [("seaweedfs", S3), ("minio", "s3:http://127.0.0.1:9000/backups")] {
+        let server = site.sh(&format!("s3-server {kind} {kind}"));
+        site.target = target;
+        site.refused(
+            "holdfast backup create db --target http://127.0.0.1:9000/typo",
+            "target: the bucket",
+        );
+        site.refused(
+            "AWS_SECRET_ACCESS_KEY=wrong holdfast backup create db",
+            "AWS_SECRET_ACCESS_KEY: ",
+        );
+        site.refused("env -u AWS_ACCESS_KEY_ID holdfast backup create db", "AWS_ACCESS_KEY_ID: ");
+        round_trip(&site);
+        site.kill_server(&server);
+    }
+    site.sh("cd minio/certs; openssl req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj /CN=s3 \
+             -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE; s3-server minio ..");
+    site.target = "s3:https://127.0.0.1:9000/backups";
+    site.sh("env | grep ^AWS_ >s3.env; AWS_ACCESS_KEY_ID= holdfast backup check --s3-credentials s3.env --ca-file minio/certs/public.crt");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_is_checked_repaired_and_shared_with_restic() {
+    let site = Site::new(32).await;
+    site.write(0, 20);
+    assert!(site.sh("holdfast status || true").contains("no backup: db"));
+    site.refused("holdfast backup create typo", "no volume");
+    site.refused("holdfast backup create db --key-file /dev/null", "key: ");
+    site.refused("holdfast backup create db --target no/such/folder", "target: ");
+    site.sh("[ ! -e target ]");
+    round_trip(&site);
+    assert!(site.sh("holdfast status || true").contains("backed up: 1 of 1"));
+
+    let state = "find target -printf '%p %T@\n'; holdfast --json snapshot list | jq length";
+    let before = site.sh(state);
+    site.refused("holdfast backup create db --key-file <(echo wrong)", "key: ");
+    site.refused("holdfast backup restore db", "never overwrites");
+    site.refused("holdfast backup delete db typo --yes", "typo");
+    assert!(site.sh(state) == before && before.ends_with("\n1"), "{before}");
+    site.sh("mv target unmounted; mkdir target");
+    site.refused("holdfast backup create db", "mounted");
+    site.sh("rmdir target; mv unmounted target");
+
+    let id = site.backup("list")[0]["id"].as_str().unwrap().to_owned();
+    site.sh("dd if=/dev/zero of=$(ls -S target/data/*/* | sed -n 1p) bs=1M count=3 conv=notrunc");
+    site.refused("holdfast backup check", &id);
+    site.refused("holdfast backup restore db --name copy", "damaged");
+    site.refused("holdfast backup check --repair", "was damaged");
+    site.backup("create db");
+    assert_eq!(site.restored("db"), site.checksum("db"));
+
+    site.sh("holdfast backup prune --keep-last 1 --yes; restic tag --add checked; holdfast backup check --repair");
+    assert_eq!(site.backup("list db").len(), 1);
+
+    // restic keeps its lock until its input ends.
+    site.sh("mkfifo input; restic backup --stdin <input & exec 3>input
+             until ls target/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done
+             holdfast backup check --quick
+             holdfast backup prune 2>prune.log 3>&- & until grep -q waiting prune.log; do kill -0 $!; sleep 0.1; done
+             echo foreign >&3; exec 3>&-; wait $!; restic dump --path /stdin latest stdin");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn thin_and_encrypted_volumes_return_in_another_cluster() {
+    let site = Site::new(4096).await;
+    site.write(1023, 2);
+    site.write(4095, 1);
+    site.sh("dd if=/dev/zero of=$DB bs=1M count=8 conv=fsync; echo the passphrase of it >passphrase
+             seq 9999 >image; truncate -s 4M image; holdfast volume import secret -i image --key-file passphrase --repl 1
+             holdfast backup create db secret; holdfast volume export db -o before.img
+             holdfast volume detach db; holdfast volume delete db");
+    assert_eq!(site.sh("holdfast --json snapshot list"), "[]", "the base goes with its volume");
+
+    let other = e2e::additional_lab(2).await.unwrap();
+    let client = other.client(1).unwrap();
+    e2e::eventually("it is finalized", async || Ok(client.get_cluster().await?.version > 1))
+        .await
+        .unwrap();
+    site.sh(&format!(
+        "{}; holdfast backup restore --all; holdfast backup restore --all
+         holdfast volume export db -o after.img; qemu-img compare -f raw -F raw before.img after.img
+         holdfast volume export secret --key-file passphrase -o - | cmp - image",
+        other.shell_environment()
+    ));
+    assert_eq!(client.find_volume("secret").await.unwrap().repl, 1);
+    let pool = other.local_client(1).unwrap().get_statistics().await.unwrap().pools.remove(0);
+    assert_eq!(pool.replicas.iter().map(|it| it.allocated_bytes).max(), Some(3 * MIB));
+
+    site.sh(&lab::runbook::block(WITHOUT_HOLDFAST, 0)
+        .unwrap()
+        .replace("/mnt/backups", "target")
+        .replace("host db", "host secret"));
+    site.documented(WITHOUT_HOLDFAST, 1);
+    site.sh("cmp plain.img image");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mover_can_do_only_its_own_work() {
+    let site = Site::new(8).await;
+    site.write(0, 1);
+    let (client, layout) = (site.lab.client(1).unwrap(), &site.lab.layout);
+    let db = client.find_volume("db").await.unwrap().volume_id;
+    let snapshot = client.create_snapshot("now", &db).await.unwrap().snapshot_id;
+    let enrol = |subject, name| {
+        enrolment::join_locally(&Registrar::at(&layout.ca()), subject, &layout.dir.join(name))
+            .unwrap();
+        format!("holdfast --endpoints {} --credentials {name}", layout.control_address(1))
+    };
+    let mover = enrol(Subject::Mover, "mover.pem");
+    site.sh(&format!("{mover} backup upload {snapshot} --init"));
+    site.refused(&format!("{mover} snapshot delete now"), "PermissionDenied");
+    let restorer = enrol(Subject::Restorer(db.parse().unwrap()), "restorer.pem");
+    site.refused(&format!("{restorer} backup upload {snapshot}"), "PermissionDenied");
+
+    let source = Some(Source::SourceBackupBytes(0));
+    let request = CreateVolumeRequest {
+        name: "other".into(),
+        size_bytes: MIB,
+        repl: 1,
+        source,
+        ..Default::default()
+    };
+    let other = client.create_volume(request).await.unwrap().volume_id;
+    let (file, address) = (layout.dir.join("restorer.pem"), layout.control_address(1).to_string());
+    let attempts = async move {
+        let client =
+            client::Client::new([address])?.with_credentials(Some(Credentials::follow(&file)?));
+        for (volume_id, words) in [(other, "PermissionDenied"), (db, "awaits its restore")] {
+            let error = client
+                .restore_volume(&RestoreBegin {
+                    volume_id,
+                    backup: "1".into(),
+                    ..Default::default()
+                })
+                .await
+                .unwrap_err();
+            assert!(error.message().contains(words), "{error}");
+        }
+        Ok(())
+    };
+    e2e::in_namespace(&layout.hub(), || tokio::runtime::Runtime::new()?.block_on(attempts))
+        .unwrap();
+}

@@ -157,6 +157,7 @@ spec:
     - {name: Last run, type: date, jsonPath: .status.startTime}
     - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
     - {name: Error, type: string, jsonPath: .status.error}
+    - {name: Warning, type: string, jsonPath: .status.warning}
     schema:
       openAPIV3Schema:
         description: Takes backups of claims. It also runs when it is created or changed.
@@ -169,6 +170,7 @@ spec:
             required: [schedule, retention, target]
             properties:
               target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              bandwidthLimit: {type: string, pattern: "^[1-9][0-9]{0,5}(Ki|Mi|Gi)$", description: The most that is read per second.}
               schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
               suspend: {type: boolean}
               namespaces: {type: array, items: {type: string}, description: All if empty.}
@@ -215,6 +217,7 @@ spec:
     - {name: Last run, type: date, jsonPath: .status.startTime}
     - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
     - {name: Error, type: string, jsonPath: .status.error}
+    - {name: Warning, type: string, jsonPath: .status.warning}
     schema:
       openAPIV3Schema:
         description: Takes snapshots of claims. It also runs when it is created or changed.

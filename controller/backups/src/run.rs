@@ -172,6 +172,11 @@ impl Step<'_> {
                         .map(|it| it.snapshot_id)
                         .chain(is_new.then(|| "--init".into())),
                 );
+                arguments.extend(
+                    self.schedule.object["spec"]["bandwidthLimit"]
+                        .as_str()
+                        .map(|it| format!("--bandwidth-limit={it}")),
+                );
                 movers.start(&task, arguments).await.map(|()| false)
             }
             done @ (Ok(State::Succeeded) | Err(Error::Suspicious(_))) => {

@@ -10,7 +10,7 @@ use rustic_core::{FileType, Id, PackedId, TreeId};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stands for the object of data that no index mentions.
-const UNINDEXED: &str = "an index entry";
+const UNINDEXED: &str = "data that no index lists";
 
 /// How much a check does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,6 +22,8 @@ pub(crate) const TAG: &str = "holdfast";
 const LOCK_TIMEOUT: Duration = Duration::from_secs(600);
 /// Several packs are in memory at once, so they do not grow with the repository.
 const PACK_SIZE: &str = "8MiB";
+/// The default, 3, took a third of the mover's CPU time.
+const ZSTD_LEVEL: i32 = 1;
 
 /// Receives the bytes that are done, and the total.
 pub type Progress<'a> = &'a dyn Fn(u64, u64);
@@ -72,7 +74,7 @@ impl Repository {
     /// Creates a repository, or opens the one that another process has just created.
     ///
     /// # Errors
-    /// [`Error::Damaged`] if the target has parts of a repository.
+    /// [`Error::Invalid`] if the target has parts of a repository.
     pub fn create(target: &Target, password: &str) -> Result<Self> {
         // There is no key yet, and this lock has no secret.
         let locks = Locks { target: target.clone(), folder: "holdfast/init", key: vec![0; 64] };
@@ -82,7 +84,10 @@ impl Repository {
         }
         let backend = Backend::new(target, Some(lock.lease.clone()));
         if !backend.catalog()?.is_empty() || !backend.listing(FileType::Pack)?.is_empty() {
-            return Err(Error::Damaged("config".into()));
+            return Err(Error::invalid(
+                "target",
+                "it has the data of a repository, but not its file `config`; put that back, or use another location",
+            ));
         }
         // The key of an interrupted attempt would be tried first, and does not fit the new repository.
         for id in backend.listing(FileType::Key)?.keys() {
@@ -93,6 +98,7 @@ impl Repository {
             (Some(Chunker::FixedSize), "1MiB".parse().ok());
         (config.set_datapack_size, config.set_datapack_growfactor) =
             (PACK_SIZE.parse().ok(), Some(0));
+        config.set_compression = Some(ZSTD_LEVEL);
         let created = unopened(&backend)?.init(
             &Credentials::password(password),
             &KeyOptions::default(),
@@ -173,7 +179,8 @@ impl Repository {
     pub(crate) fn lock_for_reading(&self) -> Result<(Backend, Option<Lock>)> {
         match self.lock(Mode::Shared) {
             Err(error @ Error::Target { .. }) => {
-                tracing::warn!("continuing without a lock: {error}");
+                tracing::info!(%error);
+                tracing::warn!("the target cannot be written, so it is read without a lock");
                 Ok((Backend::new(&self.target, None), None))
             }
             locked => locked.map(|(backend, lock)| (backend, Some(lock))),

@@ -174,7 +174,15 @@ impl Target {
     /// Keeps writes from going to the disk below a share that was unmounted.
     pub(crate) fn check_mounted(&self) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        fs::metadata(directory.join("config")).map(drop).map_err(|error| self.failed_locally(error))
+        let explain = |error: io::Error| {
+            io::Error::new(
+                error.kind(),
+                format!("config: {error}; check that the directory is mounted"),
+            )
+        };
+        fs::metadata(directory.join("config"))
+            .map(drop)
+            .map_err(|error| self.failed_locally(explain(error)))
     }
 
     fn failed_locally(&self, error: io::Error) -> Error {

@@ -252,8 +252,11 @@ fn any_damaged_object_is_found_and_backups_work_again_after_a_repair() {
             bytes[20] ^= 1;
             if is_missing { target.delete(&object) } else { target.put(&object, bytes) }.unwrap();
             let found = fixture.problems(Depth::Repair);
-            let name =
-                if is_missing && object.starts_with("index") { "an index entry" } else { &object };
+            let name = if is_missing && object.starts_with("index") {
+                "data that no index lists"
+            } else {
+                &object
+            };
             let (_, backups) = found.iter().find(|it| it.0 == name).expect(name);
             affected.extend(object.starts_with("data").then_some(*backups));
 
@@ -300,7 +303,7 @@ fn a_repository_is_created_once_and_never_over_data() {
 
     let target = Fixture::with(&["a"]).repository.target;
     target.delete("config").unwrap();
-    assert!(matches!(Repository::create(&target, "key"), Err(Error::Damaged(_))));
+    assert!(matches!(Repository::create(&target, "key"), Err(Error::Invalid { .. })));
 }
 
 #[test]

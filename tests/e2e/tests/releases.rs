@@ -88,7 +88,8 @@ impl Database {
     }
 
     fn run(&self, command: &str) -> anyhow::Result<String> {
-        holdfast(&self.lab, &Vec::from_iter(command.split(' ')))
+        // The CLI of the release that was installed last.
+        holdfast(&lab::Lab::open(&self.lab.layout.dir)?, &Vec::from_iter(command.split(' ')))
     }
 
     /// Waits for further commits, and returns the times of all.
@@ -185,6 +186,10 @@ async fn upgrade_is_rolled_back_repeated_and_finalized() {
     db.roll(&new, &[2, 3, 1]).await;
     db.run("cluster finalize --yes").unwrap();
     db.branch("finalized");
+    let dir = db.lab.layout.dir.display();
+    for command in ["create db", "restore db --name restored"] {
+        db.run(&format!("backup {command} --target {dir}/backups --key-file {dir}/key")).unwrap();
+    }
 
     // A refused start must leave the database's device to the next one.
     db.lab.install(&old).unwrap();

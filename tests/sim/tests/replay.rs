@@ -52,10 +52,10 @@ fn replay(snapshot: &LogSnapshot, entries: &[LogEntry]) -> Vec<u64> {
 fn record() -> Kept {
     let with_digests = |LogContents { snapshot, entries, .. }| {
         let digests = replay(&snapshot, &entries);
-        // The others were upgraded to a version that does not exist yet.
-        (digests.len() == entries.len()).then_some((snapshot, entries, digests))
+        assert_eq!(digests.len(), entries.len());
+        (snapshot, entries, digests)
     };
-    (0..).map(sim::run::raft_log).filter_map(with_digests).take(16).collect()
+    (0..).map(sim::run::raft_log).map(with_digests).take(16).collect()
 }
 
 #[test]

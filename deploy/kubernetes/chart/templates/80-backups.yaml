@@ -75,6 +75,7 @@ spec:
             properties:
               {{- if eq $kind "Backup" }}
               target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              bandwidthLimit: {type: string, pattern: "^[1-9][0-9]{0,5}(Ki|Mi|Gi)$", description: The most that is read per second.}
               {{- end }}
               schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
               suspend: {type: boolean}

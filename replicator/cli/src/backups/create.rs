@@ -1,7 +1,7 @@
 //! `holdfast backup create` and `upload`.
 
 use super::repository::{RepositoryOptions, check_version, to_json, wait};
-use crate::output::{Output, Table, size};
+use crate::output::{Output, Table, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
 use crate::tunnel;
@@ -11,7 +11,9 @@ use client::api::Volume;
 use client::backup::{MANUAL, Series};
 use client::credentials::secret::digest;
 use serde_json::json;
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 /// The labels of each claim, by `namespace/name`.
 type Labels = BTreeMap<String, BTreeMap<String, String>>;
@@ -50,6 +52,9 @@ struct Common {
     /// Create a repository if there is none, even if the target has had one.
     #[arg(long)]
     init: bool,
+    /// Read at most this much per second, such as 20Mi, to spare the applications and the uplink.
+    #[arg(long, value_name = "BYTES", value_parser = parse_nonzero_size)]
+    bandwidth_limit: Option<u64>,
 }
 
 pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Output) -> Result<()> {
@@ -76,7 +81,7 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
         .snapshots
         .iter()
         .map(|it| SnapshotSource::open(&client, &it.snapshot_id, "", &labels));
-    let created = back_up(&repository, &sources.collect::<Result<Vec<_>, _>>()?, common.full)
+    let created = back_up(&repository, &sources.collect::<Result<Vec<_>, _>>()?, common)
         .inspect_err(|_| {
             // Otherwise the next backup deletes it.
             let _ = wait(client.delete_group_snapshot(&group.group_id));
@@ -97,7 +102,7 @@ pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Outp
     let advice =
         "check that it is mounted; to start a new one, pass --init or recreate the BackupTarget";
     let repository = common.repository.open_or_create(common.init.then_some(()).ok_or(advice))?;
-    report(&back_up(&repository, &sources, common.full)?, output)
+    report(&back_up(&repository, &sources, common)?, output)
 }
 
 fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
@@ -118,12 +123,22 @@ fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
 fn back_up(
     repository: &Repository,
     sources: &[SnapshotSource],
-    full: bool,
+    options: &Common,
 ) -> Result<Vec<Created>> {
     let progress =
         Progress::begin("backup", Unit::Bytes, "the next backup reuses what was uploaded");
     let sources = Vec::from_iter(sources.iter().map(|it| it as &dyn Source));
-    Ok(repository.back_up(&sources, full, &|done, all| progress.bytes(done, all, ""))?)
+    let previous = Cell::new((0, Instant::now()));
+    // Reading waits for this.
+    let pace = |done: u64, all| {
+        progress.bytes(done, all, "");
+        let Some(limit) = options.bandwidth_limit else { return };
+        let (before, at) = previous.get();
+        let share = Duration::from_secs_f64(done.saturating_sub(before) as f64 / limit as f64);
+        std::thread::sleep(share.saturating_sub(at.elapsed()));
+        previous.set((done, Instant::now()));
+    };
+    Ok(repository.back_up(&sources, options.full, &pace)?)
 }
 
 fn report(created: &[Created], output: Output) -> Result<()> {

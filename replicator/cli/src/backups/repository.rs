@@ -102,7 +102,8 @@ pub fn check_version(client: &Client) -> Result<()> {
 
 /// Whether `text` is the backup's claim, its volume or its id.
 pub fn is_called(backup: &Backup, text: &str) -> bool {
-    backup.manifest.name() == text || backup.manifest.volume == text || backup.has_id(text)
+    let manifest = &backup.manifest;
+    [manifest.name(), &manifest.volume, &manifest.volume_id].contains(&text) || backup.has_id(text)
 }
 
 pub fn not_found(text: &str) -> Error {
@@ -119,7 +120,8 @@ pub fn to_json(backup: &Backup) -> Value {
 
 pub fn show(backups: &[Backup], output: Output) -> Result<()> {
     output.show(&backups.iter().map(to_json).collect(), || {
-        let mut table = Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "SCHEDULE"]);
+        let mut table =
+            Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "VOLUME ID", "SCHEDULE"]);
         for backup @ Backup { manifest, .. } in backups {
             let time = format!("{:.0}", timestamp(manifest.unix_ms));
             table.row([
@@ -128,6 +130,7 @@ pub fn show(backups: &[Backup], output: Output) -> Result<()> {
                 time,
                 size(manifest.size_bytes),
                 size(manifest.data_bytes),
+                manifest.volume_id.chars().take(8).collect(),
                 manifest.schedule.clone(),
             ]);
         }

@@ -12,8 +12,7 @@ use backup::{Backup, Manifest, Repository, newest};
 use client::Client;
 use client::api::create_volume_request::Source;
 use client::api::{
-    CreateVolumeRequest, ModifyVolumeRequest, Node, RecordBackupRequest, RecordBindingRequest,
-    Volume, VolumeState,
+    CreateVolumeRequest, ModifyVolumeRequest, Node, RecordBindingRequest, Volume, VolumeState,
 };
 use serde_json::{Value, json};
 
@@ -43,7 +42,7 @@ pub struct RestoreArguments {
     /// Number of replicas, 1 to 3 [default: as in the backup].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     repl: Option<u32>,
-    /// List the backups that would be restored, and change nothing.
+    /// List the selected backups, without contacting the cluster.
     #[arg(long)]
     dry_run: bool,
 }
@@ -52,6 +51,13 @@ impl RestoreArguments {
     fn select(&self, all: &[Backup]) -> Result<Vec<Backup>> {
         let limit = self.before.map_or(u64::MAX, |it| it.as_millisecond().max(0) as u64);
         let all = Vec::from_iter(all.iter().filter(|it| it.manifest.unix_ms <= limit).cloned());
+        let not_found = |text: &str| match self.before {
+            Some(time) => invalid(
+                "--before",
+                format!("{text:?} has no backup up to {time}; see `holdfast backup list`"),
+            ),
+            None => not_found(text),
+        };
         if let Some(text) = &self.backup {
             return Ok(vec![
                 all.iter().rfind(|it| is_called(it, text)).ok_or_else(|| not_found(text))?.clone(),
@@ -195,17 +201,19 @@ impl Restore<'_> {
                 return self.adopt(found, &wanted);
             }
             Some(_) => bail!(
-                "{} exists, and a restore never overwrites a volume; delete it, or pass --name or --claim",
+                "{} exists, and a restore never overwrites a volume; delete it, or restore it alone with another --name or --claim",
                 wanted.name()
             ),
         };
         let backup = to_continue(&volume, &self.all, chosen, is_exact)?;
-        let (volume_id, last_unix_ms) = (volume.volume_id.clone(), backup.manifest.unix_ms);
-        wait(client.record_backup(&RecordBackupRequest {
-            volume_id,
-            last_unix_ms,
-            due_unix_ms: None,
-        }))?;
+        let (name, id, time) = (wanted.name(), backup.id(), rfc3339(backup.manifest.unix_ms));
+        let verb = if volume.restored_from.is_empty() { "restoring" } else { "continuing with" };
+        let advice = if chosen.has_id(&id) {
+            ""
+        } else {
+            "; for the newest, delete the volume and start again"
+        };
+        self.progress.above(|| eprintln!("{name}: {verb} backup {id} of {time}{advice}"));
         let progress = |done, all| self.progress.bytes(done, all, wanted.name());
         self.adopt(self.repository.restore(backup, client, &volume.volume_id, &progress)?, &wanted)
     }

@@ -1,10 +1,10 @@
 //! Applies the reports about backups and restores.
 
-use super::change::{Change, OK, find_at};
+use super::change::{Change, OK, find, find_at};
 use super::refusals::{invalid, wrong_state};
-use crate::backup::Restore;
+use crate::backup::{BackupTimes, Restore};
 use crate::outcome::Outcome;
-use crate::state::{Lifecycle, State};
+use crate::state::{Lifecycle, State, Volume};
 use types::{Epoch, VolumeId};
 
 impl Change {
@@ -15,9 +15,13 @@ impl Change {
         last_unix_ms: u64,
         due_unix_ms: Option<u64>,
     ) -> Outcome {
-        let times = self.volume(state, volume)?.backups.get_or_insert_default();
-        times.last_unix_ms = times.last_unix_ms.max(last_unix_ms);
-        times.due_unix_ms = due_unix_ms.unwrap_or(times.due_unix_ms);
+        let found = find(state, volume)?;
+        let before = found.backups.unwrap_or_default();
+        let backups = Some(BackupTimes {
+            last_unix_ms: before.last_unix_ms.max(last_unix_ms),
+            due_unix_ms: due_unix_ms.unwrap_or(before.due_unix_ms),
+        });
+        self.put_volume(state, Volume { backups, ..found.clone() });
         OK
     }
 
@@ -37,8 +41,8 @@ impl Change {
             let accepted = format!("{:016x}, with which the restore began", before.backup);
             return Err(invalid("backup", format!("{:016x}", restore.backup), accepted));
         }
-        self.volume(state, volume)?.restore =
-            Some(Restore { offset: before.offset.max(restore.offset), ..restore });
+        let restore = Some(Restore { offset: before.offset.max(restore.offset), ..restore });
+        self.put_volume(state, Volume { restore, ..found.clone() });
         OK
     }
 }

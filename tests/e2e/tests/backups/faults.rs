@@ -48,7 +48,7 @@ impl Rounds {
         while locks().iter().all(|it| before.contains(it)) && child.try_wait().unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
-        let scale = 2 << self.random.below(8);
+        let scale = 16 << self.random.below(7);
         tokio::time::sleep(Duration::from_millis(self.random.below(scale))).await;
         let dir = &site.lab.layout.dir;
         match fault {

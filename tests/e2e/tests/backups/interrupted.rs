@@ -37,6 +37,16 @@ async fn transfers_continue_where_they_stopped() {
     mover.kill().and_then(|()| mover.wait()).unwrap();
     site.refused("holdfast --timeout 5 volume export copy -o -", "not complete");
 
+    let volume_id = client.find_volume("copy").await.unwrap().volume_id;
+    let other = client::api::RestoreBegin { volume_id, backup: "1".into(), ..Default::default() };
+    let is_refused = async || {
+        let (_parts, mut response) = client.restore_volume(&other).await?;
+        Ok(tokio::time::timeout(e2e::TIMEOUT, response.message())
+            .await?
+            .is_err_and(|it| it.message().contains("the restore began")))
+    };
+    eventually("another backup is refused", is_refused).await.unwrap();
+
     let before = reached().await;
     site.sh("rm spawned.log");
     let mut mover = site.spawn("restore db --name copy");

@@ -76,8 +76,9 @@ fn database_returns_from_a_scheduled_backup() {
     let postgres = Postgres::start(cluster, &namespace, &spec).unwrap();
     let ledger = Ledger::start(cluster, &namespace, &nodes[0]).unwrap();
 
-    let backups =
-        BACKUPS.replace(EXAMPLE_HOST, &host).replace("keepLast: 7, keepWithin: 30d", "keepLast: 1");
+    let backups = BACKUPS
+        .replace(EXAMPLE_HOST, &host)
+        .replace("7, keepWithin: 30d}", "1}\n  bandwidthLimit: 100Mi");
     let schedule = |line| namespace.apply(&backups.replace("30 2 * * *", line));
     assert!(format!("{:#}", schedule("nightly").unwrap_err()).contains("spec.schedule"));
     schedule("0 25 * * *").unwrap();

@@ -35,8 +35,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let [_, directory, step] = &Vec::from_iter(std::env::args())[..] else {
         return Err("usage: memory DIRECTORY STEP".into());
     };
-    let runtime = tokio::runtime::Runtime::new()?;
-    let _entered = runtime.enter();
     let repository = Repository::create(&Target::new(directory, &[].into())?, "key")?;
     match step.as_str() {
         "check" => drop(repository.check(Depth::Quick, &|_, _| ())?),

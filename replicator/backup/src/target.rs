@@ -13,9 +13,18 @@ use object_store::{
 };
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::{fs, io};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Runtime};
+
+/// Requests may outlive an operation that has failed, and would panic in a runtime that shuts down.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("threads can be started")
+});
 
 /// Enough for a pack at 0.3 Mbit/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -36,7 +45,6 @@ pub struct Target {
     location: String,
     directory: Option<PathBuf>,
     store: Arc<dyn ObjectStore>,
-    runtime: Handle,
 }
 
 impl Target {
@@ -107,7 +115,7 @@ impl Target {
     }
 
     pub(crate) fn of(location: String, store: impl ObjectStore) -> Self {
-        Self { location, directory: None, store: Arc::new(store), runtime: Handle::current() }
+        Self { location, directory: None, store: Arc::new(store) }
     }
 
     /// The location in its canonical form.
@@ -121,7 +129,7 @@ impl Target {
     }
 
     fn find<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> Result<Option<T>> {
-        match self.runtime.block_on(request) {
+        match RUNTIME.block_on(request) {
             Err(object_store::Error::NotFound { .. }) => Ok(None),
             result => result.map(Some).map_err(|error| self.failed(error)),
         }
@@ -147,14 +155,14 @@ impl Target {
 
     /// The result may be incomplete.
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<ObjectMeta>> {
-        self.runtime
+        RUNTIME
             .block_on(self.store.list(Some(&folder.into())).try_collect())
             .map_err(|error| self.failed(error))
     }
 
     /// Returns when the object is durable.
     pub(crate) fn put(&self, path: &str, bytes: impl Into<PutPayload>) -> Result<()> {
-        self.runtime
+        RUNTIME
             .block_on(self.store.put(&path.into(), bytes.into()))
             .map(drop)
             .map_err(|error| self.failed(error))

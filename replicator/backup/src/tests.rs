@@ -11,7 +11,6 @@ use core::time::Duration;
 use rustic_core::FileType;
 use std::sync::LazyLock;
 use store::{Fault, Store};
-use tokio::runtime::Runtime;
 use types::REGION;
 
 /// A volume with one short segment for each letter. `.` is a hole, and `!` cannot be read.
@@ -50,8 +49,6 @@ struct Fixture {
 }
 
 fn target(store: &Store) -> Target {
-    static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().unwrap());
-    let _entered = RUNTIME.enter();
     Target::of("test".into(), store.clone())
 }
 

@@ -167,7 +167,9 @@ async fn an_interrupted_import_is_never_usable_and_can_be_repeated() {
     assert!(!import.wait().unwrap().success());
     lab.start(receiver).unwrap();
     lab.wait_ready(1..=3).await.unwrap();
-    assert!(status_says(&lab, "an import did not finish: v").await.contains("volume import"));
+    assert!(
+        status_says(&lab, "an import or restore did not finish: v").await.contains("volume import")
+    );
     assert!(sh(&lab, "holdfast why volume/v").contains("holdfast volume import"));
     assert!(sh(&lab, "holdfast volume list").contains("importing"));
     refused(&lab, "holdfast volume export v -o v.img", "not complete");

@@ -235,7 +235,7 @@ conditions! {
          Do not delete Holdfast's files.";
     ImportInterrupted, Degraded, "an import or restore did not finish",
         "No data are arriving. The volume is incomplete and cannot be used.",
-        "Repeat the command, see the Events of the claim, or run `holdfast volume delete VOLUME`.";
+        "Repeat `holdfast volume import` or `holdfast backup restore`, see the Events of the claim, or run `holdfast volume delete VOLUME`.";
     PoolNearlyFull, Degraded, "a pool is nearly full",
         "Volumes are thin-provisioned, and together they have used at least 80% of the pool.",
         "Add a disk, delete volumes or snapshots, or run `holdfast replica move VOLUME --from \

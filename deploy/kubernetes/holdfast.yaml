@@ -383,8 +383,8 @@ metadata:
   name: holdfast-backups
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
-- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get]}
-- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get, list, watch]}
+- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
 ---

@@ -3,6 +3,7 @@
 use client::api::ClusterView;
 use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
 use core::time::Duration;
+use health::kubernetes::text;
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
 use serde_json::{Value, json};
@@ -127,14 +128,6 @@ fn unless(status: u16, result: Result<Value>) -> Result<Option<Value>> {
 /// The path of a core kind in a namespace.
 pub fn within(namespace: &str, kind: &str) -> String {
     format!("/api/v1/namespaces/{namespace}/{kind}")
-}
-
-pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
-    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
-}
-
-pub fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object.pointer(pointer).and_then(Value::as_array).map_or(&[], Vec::as_slice)
 }
 
 pub fn name(object: &Value) -> &str {

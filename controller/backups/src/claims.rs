@@ -1,8 +1,9 @@
 //! Finds the claims of a schedule, and groups them by pod.
 
-use crate::api::{Api, Error, Result, VOLUMES, items, name, namespace, text, within};
+use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
 use crate::schedule::{Group, Schedule};
 use client::backup::RESTORE_ANNOTATION;
+use health::kubernetes::{claims, items, text};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::Selector;
@@ -69,10 +70,7 @@ pub async fn groups(api: &Api, schedule: &Schedule) -> Result<Vec<Group>> {
 /// Joins the groups that share a pod.
 fn merge(mut groups: Vec<Group>, pods: &[Value]) -> Vec<Group> {
     for pod in pods {
-        let claim = |volume| {
-            format!("{}/{}", namespace(pod), text(volume, "/persistentVolumeClaim/claimName"))
-        };
-        let claims = Vec::from_iter(items(pod, "/spec/volumes").iter().map(claim));
+        let claims = Vec::from_iter(claims(pod));
         let joined = Group::from_iter(
             groups.extract_if(.., |group| claims.iter().any(|it| group.contains_key(it))).flatten(),
         );

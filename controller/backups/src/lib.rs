@@ -12,14 +12,17 @@ mod populate;
 mod run;
 mod schedule;
 mod upkeep;
+mod watch;
 
 use api::{Api, Error, HOLDFAST, Result};
 use client::Client;
 use core::time::Duration;
 use mover::Movers;
 use schedule::Schedule;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
 
+/// The least time between two passes.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// How often all claims are compared with the schedules.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(120);
@@ -34,19 +37,47 @@ pub async fn run(
     enabled: bool,
 ) {
     let api = Api { kubernetes, cluster, namespace, here };
-    let mut last_upkeep = Instant::now();
-    loop {
-        sleep(POLL_INTERVAL).await;
-        let advanced = enabled && reconcile(&api).await.inspect_err(log).unwrap_or_default();
-        if advanced || last_upkeep.elapsed() > UPKEEP_INTERVAL {
-            last_upkeep = Instant::now();
-            upkeep::run(&api, enabled).await.unwrap_or_else(|error| log(&error));
+    if enabled {
+        let changed = Notify::new();
+        tokio::join!(
+            watch::notify_of_changes(api.kubernetes.client(), &changed),
+            serve(&api, &changed)
+        );
+    } else {
+        loop {
+            sleep(UPKEEP_INTERVAL).await;
+            upkeep::run(&api, false).await.unwrap_or_else(|error| log(&error));
         }
     }
 }
 
-/// Returns whether a schedule's run has ended.
-async fn reconcile(api: &Api) -> Result<bool> {
+async fn serve(api: &Api, changed: &Notify) {
+    let mut last_upkeep = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        // Schedules become due on the minute.
+        let next_minute = Instant::now()
+            + Duration::from_secs(60 - jiff::Timestamp::now().as_second().unsigned_abs() % 60);
+        let pass = reconcile(api).await.inspect_err(log).unwrap_or_default();
+        if pass.ended_a_run || last_upkeep.elapsed() > UPKEEP_INTERVAL {
+            last_upkeep = Instant::now();
+            upkeep::run(api, true).await.unwrap_or_else(|error| log(&error));
+        }
+        if pass.is_idle {
+            let _ = timeout_at(next_minute, changed.notified()).await;
+        }
+    }
+}
+
+/// The outcome of looking at every object once.
+#[derive(Default)]
+struct Pass {
+    ended_a_run: bool,
+    /// No Job is awaited, and no step has to be repeated.
+    is_idle: bool,
+}
+
+async fn reconcile(api: &Api) -> Result<Pass> {
     let mut movers = Movers::list(api).await?;
     let mut results = Vec::new();
     for schedule in Schedule::list(api).await? {
@@ -55,11 +86,14 @@ async fn reconcile(api: &Api) -> Result<bool> {
     for source in api.list(&format!("{HOLDFAST}/backupsources"), "").await? {
         results.push(populate::claims_of(api, &mut movers, &source).await.map(|()| false));
     }
+    let errors =
+        results.iter().filter_map(|it| it.as_ref().err()).inspect(|error| log(error)).count();
+    let is_idle = errors == 0 && !movers.is_any_wanted();
     // After an error, a Job may be wanted without having been asked for.
-    if results.iter().filter_map(|it| it.as_ref().err()).inspect(|error| log(error)).count() == 0 {
+    if errors == 0 {
         movers.delete_unwanted().await?;
     }
-    Ok(results.iter().any(|it| matches!(it, Ok(true))))
+    Ok(Pass { ended_a_run: results.iter().any(|it| matches!(it, Ok(true))), is_idle })
 }
 
 fn log(error: &Error) {

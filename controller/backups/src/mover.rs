@@ -1,10 +1,11 @@
 //! The Jobs that run the data mover.
 
-use crate::api::{Api, CALL_TIMEOUT, Error, Result, items, name, owned_by, revision, text, within};
+use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, owned_by, revision, within};
 use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
 use core::time::Duration;
+use health::kubernetes::{is_condition_true, items, text};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -15,8 +16,10 @@ const DIRECTORY: &str = "/target";
 /// A finished Job stays for this long, so that a slower controller does not create it again.
 const KEPT_SECONDS: u32 = 300;
 const RETRIES: u32 = 4;
-/// Ends a mover that hangs on its share. One that is only slow continues in the next Job.
-const DEADLINE_SECONDS: u32 = 86_400;
+/// Ends a mover that hangs on its share. What it has uploaded or restored by then is kept.
+const DEADLINE_SECONDS: u64 = 86_400;
+/// In bytes per second: half of what a backup reads while it yields to applications.
+const MIN_READ_RATE: u64 = 5 << 20;
 /// A Job whose pod has not started for this long is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -26,13 +29,29 @@ pub struct Task<'a> {
     target: &'a Value,
     /// Of its certificate; `None` if it needs no cluster.
     subject: Option<Subject>,
+    deadline_seconds: u64,
 }
 
 impl<'a> Task<'a> {
     /// `key` must identify the work.
     pub fn new(verb: &str, key: &str, target: &'a Value, subject: Option<Subject>) -> Self {
         let hash = digest(format!("{key} {}", revision(target)).as_bytes());
-        Self { name: format!("holdfast-{verb}-{}", &hash[..12]), target, subject }
+        Self {
+            name: format!("holdfast-{verb}-{}", &hash[..12]),
+            target,
+            subject,
+            deadline_seconds: DEADLINE_SECONDS,
+        }
+    }
+
+    /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
+    /// read them all again.
+    pub fn reading(self, bytes: u64, limit: Option<u64>) -> Self {
+        let rate = limit.map_or(MIN_READ_RATE, |it| (it / 2).clamp(1, MIN_READ_RATE));
+        Self {
+            deadline_seconds: (self.deadline_seconds + bytes / rate).min(i32::MAX as u64),
+            ..self
+        }
     }
 }
 
@@ -64,7 +83,7 @@ impl<'a> Movers<'a> {
         let Some(job) = self.jobs.iter().find(|it| name(it) == task.name) else {
             return Ok(State::Absent);
         };
-        if has_condition(job, "Complete") {
+        if is_condition_true(job, "Complete") {
             return Ok(State::Succeeded);
         } else if job["status"]["ready"] == 1 {
             return Ok(State::Running);
@@ -74,7 +93,7 @@ impl<'a> Movers<'a> {
             .list(&within(&self.api.namespace, "pods"), &format!("job-name={}", task.name))
             .await?;
         let pod = pods.iter().max_by_key(|it| crate::claims::created(it));
-        if has_condition(job, "Failed") {
+        if is_condition_true(job, "Failed") {
             let log = pod
                 .map_or("", |it| text(it, "/status/containerStatuses/0/state/terminated/message"));
             let message = log
@@ -131,22 +150,23 @@ impl<'a> Movers<'a> {
         self.api.create(&within(&self.api.namespace, "secrets"), &secret).await.map(drop)
     }
 
+    /// Whether the state of any Job was asked for.
+    pub fn is_any_wanted(&self) -> bool {
+        !self.wanted.is_empty()
+    }
+
     /// Stops the Jobs whose state was not asked for.
     pub async fn delete_unwanted(self) -> Result<()> {
         for job in &self.jobs {
             if !self.wanted.contains(name(job))
-                && !has_condition(job, "Complete")
-                && !has_condition(job, "Failed")
+                && !is_condition_true(job, "Complete")
+                && !is_condition_true(job, "Failed")
             {
                 self.api.delete(&self.path, job).await?;
             }
         }
         Ok(())
     }
-}
-
-fn has_condition(job: &Value, kind: &str) -> bool {
-    items(job, "/status/conditions").iter().any(|it| it["type"] == kind && it["status"] == "True")
 }
 
 fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
@@ -172,7 +192,7 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         "metadata": { "name": task.name, "labels": pod["metadata"]["labels"], "ownerReferences": owner },
         "spec": {
             "backoffLimit": RETRIES,
-            "activeDeadlineSeconds": DEADLINE_SECONDS,
+            "activeDeadlineSeconds": task.deadline_seconds,
             "ttlSecondsAfterFinished": KEPT_SECONDS,
             "podFailurePolicy": { "rules": [
                 { "action": "FailJob", "onExitCodes": { "operator": "In", "values": [EXIT_INVALID, EXIT_MISSED_CHANGES] } },
@@ -181,4 +201,20 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
             "template": pod,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadline_leaves_time_to_read_a_terabyte_slowly() {
+        for (limit, mib_per_second) in [(None, 10), (Some(1 << 20), 1)] {
+            let task = Task::new("backup", "", &Value::Null, None).reading(1 << 40, limit);
+            let job = job(&task, json!({ "spec": { "containers": [{}] } }), Vec::new());
+            assert!(
+                job["spec"]["activeDeadlineSeconds"].as_u64() > Some((1 << 20) / mib_per_second)
+            );
+        }
+    }
 }

@@ -4,10 +4,11 @@
 //! same spec gets the volume, and its PersistentVolume is handed over when the restore is complete.
 //! The temporary claim is deleted with the real one.
 
-use crate::api::{Api, Error, Result, VOLUMES, name, namespace, owned_by, revision, text, within};
+use crate::api::{Api, Error, Result, VOLUMES, name, namespace, owned_by, revision, within};
 use crate::mover::{Movers, State, Task};
 use client::backup::RESTORE_ANNOTATION;
 use client::credentials::Subject;
+use health::kubernetes::text;
 use k8s::{EventSpec, EventTarget};
 use serde_json::{Value, json};
 

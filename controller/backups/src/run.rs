@@ -1,6 +1,6 @@
 //! Advances a schedule by one step. A run takes one group of claims after another, and then prunes.
 
-use crate::api::{Api, Error, HOLDFAST, Result, revision, text, within};
+use crate::api::{Api, Error, HOLDFAST, Result, revision, within};
 use crate::claims;
 use crate::mover::{Movers, State, Task};
 use crate::schedule::{Group, Schedule, Status};
@@ -8,6 +8,7 @@ use client::api::GroupSnapshot;
 use client::credentials::Subject;
 use client::credentials::secret::digest;
 use core::time::Duration;
+use health::kubernetes::text;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -73,7 +74,7 @@ async fn next_status(
     };
     if pending.is_empty() {
         status.error = "spec.selector: no bound Holdfast claim matches".into();
-    } else if schedule.takes_backups() && !pending.contains(&Group::new()) {
+    } else if !pending.contains(&Group::new()) {
         pending.push(Group::new());
     }
     Ok(Status {
@@ -116,15 +117,15 @@ struct Step<'a> {
 impl Step<'_> {
     /// Returns whether the step is done.
     async fn run(&self, movers: &mut Movers<'_>) -> Result<bool> {
-        if self.group.is_empty() {
-            self.prune(movers).await
-        } else if self.schedule.takes_backups() {
-            self.back_up(movers).await
-        } else {
-            if self.snapshot().await?.is_some() {
-                self.schedule.series().expire(&self.api.cluster, self.schedule.retention()).await?;
+        let Self { api, schedule, .. } = self;
+        match (schedule.takes_backups(), self.group.is_empty()) {
+            (true, false) => self.back_up(movers).await,
+            (true, true) => self.prune(movers).await,
+            (false, false) => self.snapshot().await.map(|_| true),
+            (false, true) => {
+                schedule.series().expire(&api.cluster, schedule.retention()).await?;
+                Ok(true)
             }
-            Ok(true)
         }
     }
 
@@ -160,6 +161,9 @@ impl Step<'_> {
             Ok(State::Absent) => {
                 let Some((taken, labels)) = self.snapshot().await? else { return Ok(true) };
                 series.delete_leftovers(cluster, &taken).await?;
+                let limit = self.schedule.object["spec"]["bandwidthLimit"].as_str();
+                let bytes = taken.snapshots.iter().map(|it| it.size_bytes).sum();
+                let task = task.reading(bytes, limit.and_then(|it| types::parse_size(it).ok()));
                 let mut arguments = vec![
                     "upload".into(),
                     format!("--schedule={}", self.schedule.name()),
@@ -172,11 +176,7 @@ impl Step<'_> {
                         .map(|it| it.snapshot_id)
                         .chain(is_new.then(|| "--init".into())),
                 );
-                arguments.extend(
-                    self.schedule.object["spec"]["bandwidthLimit"]
-                        .as_str()
-                        .map(|it| format!("--bandwidth-limit={it}")),
-                );
+                arguments.extend(limit.map(|it| format!("--bandwidth-limit={it}")));
                 movers.start(&task, arguments).await.map(|()| false)
             }
             done @ (Ok(State::Succeeded) | Err(Error::Suspicious(_))) => {

@@ -1,8 +1,9 @@
 //! A BackupSchedule or SnapshotSchedule, and its status.
 
-use crate::api::{Api, Error, HOLDFAST, Result, name, text};
+use crate::api::{Api, Error, HOLDFAST, Result, name};
 use client::backup::{Retention, Series, parse_age};
 use croner::Cron;
+use health::kubernetes::text;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -64,8 +64,14 @@ impl Backend {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// An outage stays, because it also explains the errors of concurrent reads.
     pub fn take_failure(&self) -> Result<()> {
-        self.shared().failure.take().map_or(Ok(()), Err)
+        match &mut self.shared().failure {
+            Some(Error::Target { location, error }) => {
+                Err(Error::Target { location: location.clone(), error: Arc::clone(error) })
+            }
+            failure => failure.take().map_or(Ok(()), Err),
+        }
     }
 
     /// Converts a result of `rustic_core`, preferring the error that caused it.

@@ -52,6 +52,8 @@ pub(crate) fn retrying<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 pub struct SnapshotSource {
     client: Client,
     manifest: Manifest,
+    /// In bytes per second. Without it, reading slows down while applications use the pool.
+    pub bandwidth_limit: Option<u64>,
 }
 
 impl SnapshotSource {
@@ -76,6 +78,7 @@ impl SnapshotSource {
         Ok(Self {
             client: client.for_images(),
             manifest: Manifest { labels, schedule: schedule.into(), ..manifest },
+            bandwidth_limit: None,
         })
     }
 
@@ -91,6 +94,7 @@ impl SnapshotSource {
                 let request = ReadSnapshotRequest {
                     snapshot_id: self.manifest.snapshot_id.clone(),
                     regions: segments.to_vec(),
+                    bandwidth_limit: self.bandwidth_limit.unwrap_or_default(),
                 };
                 self.client.read_snapshot(&request).await?
             }

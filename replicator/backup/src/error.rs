@@ -1,5 +1,6 @@
 //! Why a backup, a restore or the maintenance of a repository failed.
 
+use std::sync::Arc;
 use thiserror::Error;
 
 pub(crate) type Result<T> = core::result::Result<T, Error>;
@@ -11,7 +12,7 @@ pub enum Error {
     #[error("{field}: {reason}")]
     Invalid { field: &'static str, reason: String },
     #[error("target {location} is unreachable, full or misconfigured: {error}")]
-    Target { location: String, error: Box<object_store::Error> },
+    Target { location: String, error: Arc<object_store::Error> },
     /// Carries the object's path, or its description.
     #[error("{0} is missing or damaged in the target; run `holdfast backup check`")]
     Damaged(String),

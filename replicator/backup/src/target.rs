@@ -125,7 +125,7 @@ impl Target {
     }
 
     fn failed(&self, error: object_store::Error) -> Error {
-        Error::Target { location: self.location.clone(), error: Box::new(error) }
+        Error::Target { location: self.location.clone(), error: Arc::new(error) }
     }
 
     fn find<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> Result<Option<T>> {

@@ -9,6 +9,7 @@ use crate::lock::Mode;
 use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target, newest};
 use core::time::Duration;
 use rustic_core::FileType;
+use rustic_core::repofile::BlobType;
 use std::sync::LazyLock;
 use store::{Fault, Store};
 use types::REGION;
@@ -203,6 +204,17 @@ fn pruning_may_fail_at_any_request() {
         it.repository.prune().unwrap();
         assert_eq!(it.contents().last().unwrap(), "cba");
     });
+}
+
+#[test]
+fn an_outage_explains_all_concurrent_reads() {
+    let fixture = Fixture::with(&["a"]);
+    let tree = fixture.repository.list().unwrap()[0].tree.to_hex();
+    let files = fixture.repository.files(&Backend::new(&fixture.repository.target, None)).unwrap();
+    fixture.store.set(Fault::AwayAfter(0));
+    for read in [(); 2].map(|()| files.rustic.cat_blob(BlobType::Tree, &tree)) {
+        assert!(matches!(files.backend.explain(read), Err(Error::Target { .. })));
+    }
 }
 
 #[test]

@@ -28,7 +28,7 @@ pub(crate) async fn revert(
 ) -> Result<()> {
     let RevertArguments { volume, snapshot, undo_name } = arguments;
     let volume = client.find_volume(&volume).await?;
-    let own = crate::snapshot::all(client, &volume.volume_id).await?;
+    let own = client.all_snapshots(&volume.volume_id).await?;
     let by_name = own.iter().find(|it| it.name == snapshot);
     let Snapshot { snapshot_id, .. } =
         match by_name.or_else(|| own.iter().find(|it| names(&snapshot, &it.claim))) {

@@ -11,9 +11,6 @@ use health::space::Space;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// Snapshots per page of a listing.
-const PAGE: u32 = 500;
-
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum SnapshotCommand {
     /// Take a snapshot of a volume, or of several volumes at one moment. They may be in use.
@@ -96,7 +93,7 @@ async fn list(target: &Target, volume: Option<String>, output: Output) -> Result
         // Text that matches no volume may be the id of a deleted one.
         Some(text) => client.find_volume(&text).await.map_or(text, |found| found.volume_id),
     };
-    let mut snapshots = all(&client, &volume).await?;
+    let mut snapshots = client.all_snapshots(&volume).await?;
     snapshots.sort_by_key(|it| it.created_unix_ms);
     show(target, &snapshots, output).await
 }
@@ -106,21 +103,6 @@ async fn show(target: &Target, snapshots: &[Snapshot], output: Output) -> Result
     output.show(&snapshots.iter().map(|it| snapshot_json(it, &space)).collect::<Value>(), || {
         table(snapshots, &space)
     })
-}
-
-/// Lists the snapshots of the volume with this id, or all snapshots if `volume` is empty.
-pub async fn all(client: &Client, volume: &str) -> Result<Vec<Snapshot>> {
-    let mut snapshots = Vec::new();
-    let mut after = String::new();
-    loop {
-        let page = client.list_snapshots(PAGE, &after, volume).await?;
-        snapshots.extend(page.snapshots);
-        if page.next.is_empty() {
-            break;
-        }
-        after = page.next;
-    }
-    Ok(snapshots)
 }
 
 fn table(snapshots: &[Snapshot], space: &BTreeMap<String, Space>) -> Table {

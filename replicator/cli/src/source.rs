@@ -219,8 +219,7 @@ async fn direct(
     }
     observer.add_speeds(&mut gathered.seen).await;
     if depth == Depth::Snapshots && gathered.seen.leader_error.is_none() {
-        gathered.snapshots =
-            crate::snapshot::all(&target.client().with_deadline(timeout), "").await?;
+        gathered.snapshots = target.client().with_deadline(timeout).all_snapshots("").await?;
     }
     if depth == Depth::Everything {
         add_details(target, timeout, &mut gathered).await;
@@ -237,7 +236,7 @@ async fn add_details(target: &Target, timeout: Duration, gathered: &mut Gathered
             Some(leader) => target.reach(leader, timeout).await?,
             None => target.client().with_deadline(timeout),
         };
-        crate::snapshot::all(&client, "").await
+        anyhow::Ok(client.all_snapshots("").await?)
     };
     let (answers, snapshots) =
         tokio::join!(join_all(cluster.nodes.iter().map(diagnostics)), snapshots);

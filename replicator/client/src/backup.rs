@@ -38,7 +38,7 @@ pub struct Retention {
 
 impl Retention {
     /// The `items` that are not kept. The newest is always kept.
-    pub fn expired<T>(self, mut items: Vec<T>, unix_ms: impl Fn(&T) -> u64) -> Vec<T> {
+    fn expired<T>(self, mut items: Vec<T>, unix_ms: impl Fn(&T) -> u64) -> Vec<T> {
         if self.count.is_none() && self.within.is_none() {
             return Vec::new();
         }
@@ -50,7 +50,7 @@ impl Retention {
     }
 
     /// The groups that have expired for all their volumes. Each volume has a list of times and groups.
-    fn expired_groups<G: Ord + Clone>(
+    pub fn expired_groups<G: Ord + Clone>(
         self,
         volumes: impl Iterator<Item = Vec<(u64, G)>>,
     ) -> BTreeSet<G> {

@@ -52,6 +52,7 @@ impl Endpoint {
                 .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
                 .keep_alive_timeout(silence)
                 .keep_alive_while_idle(true)
+                .max_frame_size(crate::image::FRAME_BYTES)
         };
         match self {
             Self::Tcp(address) => {

@@ -4,6 +4,9 @@ use crate::api::{ImageChunk, ImageEnd};
 use tonic::Status;
 use types::{BLOCK, MAX_IO, crc32c, in_bounds, is_zeros};
 
+/// The largest HTTP/2 frame. Each frame is a system call, and the default makes 64 of a chunk.
+pub const FRAME_BYTES: u32 = 256 << 10;
+
 /// Splits `data`, which lies at `offset`, into chunks that leave out the blocks of zeros. It must be
 /// whole blocks, and at most [`MAX_IO`] bytes.
 #[must_use]

@@ -322,7 +322,7 @@ impl Bus for Parts {
             Event::Granted(owner) => match owner {
                 LockOwner::Write(seq) => foreground::range_granted(self, seq),
                 LockOwner::Job(Job::Copy(id)) => self.resyncs.range_granted(core, id),
-                LockOwner::Job(Job::Compare(id)) => self.comparer.range_granted(core, id),
+                LockOwner::Job(Job::Compare(id)) => compare::range_granted(self, id),
                 LockOwner::Job(Job::Repair(id)) => repair::range_granted(self, id),
             },
             Event::Completed(requester, result) => match requester {

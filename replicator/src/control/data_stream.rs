@@ -4,17 +4,19 @@ use credentials::Stream;
 use std::io;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use types::Buf;
-use wire::{Decoder, Encoded, Frame, Receive, Signals};
+use wire::{Decoder, Encoded, Feedback, Frame, Receive, Signals};
 
 /// It must be dropped after an error or a cancelled call.
 pub(super) struct DataStream {
     stream: Stream,
     decoder: Decoder,
+    /// Whether the peer said with its last frame that applications are waiting for small I/O.
+    pub interactive: bool,
 }
 
 impl DataStream {
     pub fn new(stream: Stream) -> Self {
-        Self { stream, decoder: Decoder::default() }
+        Self { stream, decoder: Decoder::default(), interactive: false }
     }
 
     pub async fn send(&mut self, frame: &Frame) -> io::Result<()> {
@@ -28,9 +30,11 @@ impl DataStream {
     }
 
     pub async fn receive(&mut self) -> io::Result<Frame> {
+        self.interactive = false;
         loop {
             let frame = self.decoder.next_frame().map_err(io::Error::other)?;
-            let markers = self.decoder.take_feedback().markers;
+            let Feedback { markers, interactive, .. } = self.decoder.take_feedback();
+            self.interactive |= interactive;
             if markers > 0 {
                 self.write(wire::acknowledgement(markers, Signals::default())).await?;
             }

@@ -437,6 +437,7 @@ fn router(node: &Arc<Node>) -> Router {
         .http2_keepalive_interval(Some(PING_INTERVAL))
         .http2_keepalive_timeout(Some(PING_INTERVAL))
         .max_concurrent_streams(MAX_STREAMS)
+        .max_frame_size(client::image::FRAME_BYTES)
         .add_service(salvage)
         .add_service(authorization::Allowed::new(recovery, node))
         .add_service(control)

@@ -27,11 +27,19 @@ pub(super) struct SnapshotReader<'n> {
     sessions: BTreeMap<ReplicaId, Session>,
     /// The node that answered last, or at first this one.
     preferred: NodeId,
+    /// Whether applications were using the pool that answered last.
+    pub is_pool_in_use: bool,
 }
 
 impl<'n> SnapshotReader<'n> {
     pub fn new(node: &'n Node, snapshot: SnapshotId) -> Self {
-        Self { node, snapshot, sessions: BTreeMap::new(), preferred: node.config.node }
+        Self {
+            node,
+            snapshot,
+            sessions: BTreeMap::new(),
+            preferred: node.config.node,
+            is_pool_in_use: false,
+        }
     }
 
     /// The snapshot's current record; ABORTED if it was deleted.
@@ -147,6 +155,7 @@ impl<'n> SnapshotReader<'n> {
             None => Session::open(self.node, volume, replica).await?,
         };
         let reply = session.request(request.clone()).await?;
+        self.is_pool_in_use = session.stream.interactive;
         self.sessions.insert(replica.replica, session);
         Ok(reply)
     }

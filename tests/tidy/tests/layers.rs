@@ -59,7 +59,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("k8s", &["client", "csi-common"]),
     ("ca", &["types", "credentials"]),
     ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
-    ("backups", &["client", "csi-common", "k8s", "ca"]),
+    ("backups", &["types", "client", "csi-common", "health", "k8s", "ca"]),
     ("webhook", &["client", "k8s", "listener", "types"]),
     ("metrics", &["client", "credentials", "health", "listener"]),
     ("web", &["client", "health", "listener"]),

@@ -138,8 +138,8 @@ metadata:
   name: holdfast-backups
   labels: { {{- include "holdfast.labels" . }}}
 rules:
-- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get]}
-- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get, list, watch]}
+- {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
 ---

@@ -11,9 +11,7 @@ use client::api::Volume;
 use client::backup::{MANUAL, Series};
 use client::credentials::secret::digest;
 use serde_json::json;
-use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
 
 /// The labels of each claim, by `namespace/name`.
 type Labels = BTreeMap<String, BTreeMap<String, String>>;
@@ -52,7 +50,7 @@ struct Common {
     /// Create a repository if there is none, even if the target has had one.
     #[arg(long)]
     init: bool,
-    /// Read at most this much per second, such as 20Mi, to spare the applications and the uplink.
+    /// Read at most this much per second, such as 20Mi [default: slow down while applications use the pool].
     #[arg(long, value_name = "BYTES", value_parser = parse_nonzero_size)]
     bandwidth_limit: Option<u64>,
 }
@@ -81,7 +79,7 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
         .snapshots
         .iter()
         .map(|it| SnapshotSource::open(&client, &it.snapshot_id, "", &labels));
-    let created = back_up(&repository, &sources.collect::<Result<Vec<_>, _>>()?, common)
+    let created = back_up(&repository, sources.collect::<Result<Vec<_>, _>>()?, common)
         .inspect_err(|_| {
             // Otherwise the next backup deletes it.
             let _ = wait(client.delete_group_snapshot(&group.group_id));
@@ -102,7 +100,7 @@ pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Outp
     let advice =
         "check that it is mounted; to start a new one, pass --init or recreate the BackupTarget";
     let repository = common.repository.open_or_create(common.init.then_some(()).ok_or(advice))?;
-    report(&back_up(&repository, &sources, common)?, output)
+    report(&back_up(&repository, sources, common)?, output)
 }
 
 fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
@@ -122,23 +120,14 @@ fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
 
 fn back_up(
     repository: &Repository,
-    sources: &[SnapshotSource],
+    mut sources: Vec<SnapshotSource>,
     options: &Common,
 ) -> Result<Vec<Created>> {
+    sources.iter_mut().for_each(|it| it.bandwidth_limit = options.bandwidth_limit);
     let progress =
         Progress::begin("backup", Unit::Bytes, "the next backup reuses what was uploaded");
     let sources = Vec::from_iter(sources.iter().map(|it| it as &dyn Source));
-    let previous = Cell::new((0, Instant::now()));
-    // Reading waits for this.
-    let pace = |done: u64, all| {
-        progress.bytes(done, all, "");
-        let Some(limit) = options.bandwidth_limit else { return };
-        let (before, at) = previous.get();
-        let share = Duration::from_secs_f64(done.saturating_sub(before) as f64 / limit as f64);
-        std::thread::sleep(share.saturating_sub(at.elapsed()));
-        previous.set((done, Instant::now()));
-    };
-    Ok(repository.back_up(&sources, options.full, &pace)?)
+    Ok(repository.back_up(&sources, options.full, &|done, all| progress.bytes(done, all, ""))?)
 }
 
 fn report(created: &[Created], output: Output) -> Result<()> {

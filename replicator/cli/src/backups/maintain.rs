@@ -5,7 +5,7 @@ use crate::confirm::Confirmation;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use anyhow::{Context as _, Result, ensure};
-use backup::{Backup, Depth, Problem, Repository};
+use backup::{Backup, Depth, Manifest, Problem, Repository};
 use client::backup::{Retention, parse_age};
 use core::num::NonZeroUsize;
 use core::time::Duration;
@@ -124,16 +124,18 @@ pub struct PruneArguments {
 pub fn prune(arguments: &PruneArguments, output: Output) -> Result<()> {
     let repository = arguments.repository.open()?;
     let retention = Retention { count: arguments.keep_last, within: arguments.keep_within };
+    let mut backups = repository.list()?;
+    backups.retain(|it| it.manifest.schedule == arguments.schedule.as_deref().unwrap_or_default());
+    // Groups expire as a whole, so that a partly published one cannot break up the one before it.
+    let group = |it: &Manifest| (it.unix_ms, it.taken_with.clone());
     // By id: the backups of a new, empty volume must not push out those of its claim's earlier volume.
     let mut volumes = BTreeMap::<_, Vec<_>>::new();
-    for backup in repository.list()? {
-        if backup.manifest.schedule == arguments.schedule.as_deref().unwrap_or_default() {
-            volumes.entry(backup.manifest.volume_id.clone()).or_default().push(backup);
-        }
+    for Backup { manifest, .. } in &backups {
+        volumes.entry(&manifest.volume_id).or_default().push((manifest.unix_ms, group(manifest)));
     }
-    let expired =
-        volumes.into_values().flat_map(|all| retention.expired(all, |it| it.manifest.unix_ms));
-    remove(&repository, &Vec::from_iter(expired), arguments.confirmation, output)
+    let expired = retention.expired_groups(volumes.into_values());
+    backups.retain(|it| expired.contains(&group(&it.manifest)));
+    remove(&repository, &backups, arguments.confirmation, output)
 }
 
 fn remove(

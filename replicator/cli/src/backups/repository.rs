@@ -1,6 +1,6 @@
 //! The options that select a repository, and what the backup commands share.
 
-use crate::output::{Output, Table, size, timestamp};
+use crate::output::{Output, Table, rfc3339, size};
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
 use client::Client;
@@ -123,11 +123,10 @@ pub fn show(backups: &[Backup], output: Output) -> Result<()> {
         let mut table =
             Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "VOLUME ID", "SCHEDULE"]);
         for backup @ Backup { manifest, .. } in backups {
-            let time = format!("{:.0}", timestamp(manifest.unix_ms));
             table.row([
                 backup.id(),
                 manifest.name().into(),
-                time,
+                rfc3339(manifest.unix_ms),
                 size(manifest.size_bytes),
                 size(manifest.data_bytes),
                 manifest.volume_id.chars().take(8).collect(),

@@ -59,9 +59,10 @@ impl RestoreArguments {
             None => not_found(text),
         };
         if let Some(text) = &self.backup {
-            return Ok(vec![
-                all.iter().rfind(|it| is_called(it, text)).ok_or_else(|| not_found(text))?.clone(),
-            ]);
+            let chosen =
+                all.iter().rfind(|it| is_called(it, text)).ok_or_else(|| not_found(text))?;
+            warn_about_group(&chosen.manifest, &all);
+            return Ok(vec![chosen.clone()]);
         }
         let prefix = self.namespace.as_ref().map(|it| format!("{it}/")).unwrap_or_default();
         let mut chosen = Vec::from_iter(
@@ -90,6 +91,18 @@ impl RestoreArguments {
         }
         manifest.parameters.repl = self.repl.unwrap_or(manifest.parameters.repl);
         manifest
+    }
+}
+
+fn warn_about_group(manifest: &Manifest, all: &[Backup]) {
+    let is_present = |name: &str| {
+        all.iter().any(|it| it.manifest.name() == name && it.manifest.unix_ms == manifest.unix_ms)
+    };
+    if let Some(other) = manifest.taken_with.iter().find(|name| !is_present(name)) {
+        eprintln!(
+            "{} was taken together with {other}, which has no backup of that moment; --before selects an earlier one.",
+            manifest.name()
+        );
     }
 }
 

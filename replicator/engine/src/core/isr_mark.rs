@@ -13,7 +13,7 @@
 
 use super::event::Answer;
 use super::mask::Mask;
-use super::member::{Join, Member, MemberState};
+use super::member::Member;
 use super::purpose::{Io, Purpose};
 use super::state::Core;
 use types::{Instant, IsrMark};
@@ -23,7 +23,7 @@ impl Core {
     /// Starts a new mark if the set of members has changed, and returns the listed members on which
     /// the current mark is not durable yet.
     pub fn unmarked(&mut self) -> Mask {
-        let listed = self.which(|m| m.in_sync() || m.state == MemberState::Joining(Join::Ready));
+        let listed = self.which(Member::may_be_in_sync);
         self.marks.list(listed, self.may_members_lag())
     }
 

@@ -166,6 +166,11 @@ impl Member {
         self.state == MemberState::InSync
     }
 
+    /// Whether it is in the ISR, or may have joined it without the engine having learned of that.
+    pub fn may_be_in_sync(&self) -> bool {
+        matches!(self.state, MemberState::InSync | MemberState::Joining(Join::Ready))
+    }
+
     pub fn is_syncing(&self) -> bool {
         matches!(self.state, MemberState::Syncing(_))
     }

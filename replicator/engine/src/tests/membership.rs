@@ -382,6 +382,31 @@ fn one_comparison_at_a_time_and_only_while_active() {
     assert_eq!(world.slots[slot].compared[2..], [None]);
 }
 
+#[test]
+fn comparison_includes_a_member_as_soon_as_raft_lists_it() {
+    let mut world = World::new(1, 2, &[0]);
+    let slot = world.attach(2, &[]);
+    while world.isr() != [0, 1] {
+        world.run(core::time::Duration::from_micros(10));
+    }
+    assert!(!world.slots[slot].engine.core().member(1).in_sync(), "the answer is on its way");
+    world.step(slot, Input::Compare { ticket: 1 });
+    world.run(ms(100));
+    assert_eq!(world.slots[slot].compared[0].map(|it| (it.replicas, it.different)), Some((2, 0)));
+}
+
+#[test]
+fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
+    let (mut world, slot) = World::active(2);
+    world.replicas[1].silent_until = world.now.after(ms(8000));
+    for block in [0, 256, 512] {
+        world.write(slot, block, 1, true);
+    }
+    world.step(slot, Input::Compare { ticket: 1 });
+    world.run(ms(20_000));
+    assert_eq!((&world.slots[slot].compared[..], world.isr()), (&[None][..], vec![0, 1]));
+}
+
 /// A volume's size is a multiple of the block size, but not necessarily of the hash block size.
 #[test]
 fn unaligned_end_of_a_volume_is_resynced_and_compared() {

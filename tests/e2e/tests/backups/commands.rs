@@ -121,6 +121,29 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn restore_selects_by_time_and_keeps_groups_together() {
+    let site = Site::new(8).await;
+    site.sh("holdfast volume create wal --size 8Mi");
+    let [first, second] = [(); 2].map(|()| site.backup("create db wal"));
+    let time = site.sh("holdfast backup list db | awk 'NR == 2 { print $3 }'");
+    assert_eq!(
+        site.backup(&format!("restore db --dry-run --before {time}"))[0]["unix_ms"],
+        first[0]["unix_ms"]
+    );
+
+    let warnings = || site.sh("holdfast backup restore db --dry-run 2>&1 >/dev/null");
+    assert_eq!(warnings(), "");
+    site.backup(&format!(
+        "delete {} --yes",
+        second.iter().find(|it| it["volume"] == "wal").unwrap()["id"]
+    ));
+    assert!(warnings().contains("together with wal"));
+    assert_eq!(site.backup("prune --keep-last 1 --yes").len(), 0);
+    let chosen = site.backup("restore --all --dry-run");
+    assert_eq!(Vec::from_iter(chosen.iter().map(|it| &it["unix_ms"])), [&first[0]["unix_ms"]; 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_mover_can_do_only_its_own_work() {
     let site = Site::new(8).await;
     site.write(0, 1);

@@ -9,6 +9,7 @@ const NAME: &str = "holdfast-e2e-backup";
 const IMAGE: &str = "localhost/snapshot-verifier:lab";
 const GROUP: &str = include_str!("../../../../examples/group-snapshot.yaml");
 const SNAPSHOT: &str = include_str!("../../../../examples/snapshot.yaml");
+const SCHEDULE: &str = include_str!("../../../../examples/snapshot-schedule.yaml");
 const PERMISSIONS: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -108,4 +109,26 @@ fn group_snapshot_and_changed_blocks_pass_the_verifier() {
     });
     gone.expect("the group is deleted on the nodes as well");
     cluster.kubectl(&["delete", "clusterrole,clusterrolebinding", NAME]).unwrap();
+    schedule_takes_the_pods_claims_together(&cluster, &namespace, &node);
+}
+
+fn schedule_takes_the_pods_claims_together(cluster: &Fixture, namespace: &Namespace, node: &str) {
+    // Creating it starts a run, and the next one is due on a leap day.
+    namespace
+        .apply(&format!("{}  namespaces: [{NAME}]", SCHEDULE.replace("0 * * * *", "0 0 29 2 *")))
+        .unwrap();
+    cluster
+        .kubectl(&[
+            "wait",
+            "--for=jsonpath={.status.lastSuccessTime}",
+            KUBECTL_TIMEOUT,
+            "snapshotschedule/hourly",
+        ])
+        .unwrap();
+    cluster.kubectl(&["delete", "snapshotschedule/hourly"]).unwrap();
+    let all = cluster.holdfast(node, &["snapshot", "list"]).unwrap();
+    let groups = all.as_array().unwrap().iter().filter_map(|it| it["group_id"].as_str());
+    let groups = Vec::from_iter(groups.filter(|id| !id.is_empty()));
+    assert_eq!(groups, [groups[0]; 2]);
+    cluster.holdfast(node, &["snapshot", "delete", "--group", groups[0]]).unwrap();
 }

@@ -78,7 +78,7 @@ impl<'a> Installer<'a> {
 
 /// Returns Holdfast's objects, labels, taints and CSI registrations that remain in the API server.
 fn leftover_objects(cluster: &Fixture) -> Vec<String> {
-    let kinds = "csidrivers,storageclasses,priorityclasses,clusterroles,clusterrolebindings,namespaces,mutatingwebhookconfigurations";
+    let kinds = "csidrivers,storageclasses,priorityclasses,clusterroles,clusterrolebindings,namespaces,mutatingwebhookconfigurations,crds";
     let served = cluster.kubectl(&["api-resources", "-o", "name"]).unwrap();
     let classes =
         ["volumeattributesclasses.storage.k8s.io", "volumesnapshotclasses.snapshot.storage.k8s.io"];
@@ -141,9 +141,12 @@ fn uninstall_leaves_nothing_and_reinstall_finds_the_data() {
         "the database is unaffected"
     );
 
+    cluster.kubectl(&["create", "secret", "generic", "backup-key", "-n", SYSTEM]).unwrap();
     postgres.scale(0).unwrap();
     let (done, output) = installer.uninstall(&[]);
     assert!(done, "{output}");
+    cluster.kubectl(&["get", "secret", "backup-key", "-n", SYSTEM]).expect("a user's Secret stays");
+    cluster.kubectl(&["delete", "namespace", SYSTEM]).unwrap();
     assert_eq!(leftover_objects(&cluster), Vec::<String>::new());
     let kept = ["/identity.json", "/pool", "/node-1", "/node-2", "/node-3", "/node-4", "/node-5"];
     assert_eq!(leftovers_on_nodes(&cluster, &kept), Vec::<String>::new());

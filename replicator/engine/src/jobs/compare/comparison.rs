@@ -47,12 +47,6 @@ impl Comparer {
         Some(self.running.as_ref().filter(|running| !is_background(running.ticket))?.result.bytes)
     }
 
-    pub fn range_granted(&self, core: &mut Core, id: u64) {
-        let Some(&Region { offset, len, ref hashes }) = self.regions.get(&id) else { return };
-        let request = Request::Hash { offset, len };
-        core.send_to_all(hashes.asked(), Purpose::Job(Job::Compare(id)), request);
-    }
-
     pub fn engine_ended(&mut self, core: &mut Core) {
         self.regions.clear();
         self.report(core, false);
@@ -100,7 +94,7 @@ pub fn scrub_if_due(cx: &mut impl Context<Comparer>) {
 }
 
 fn begin(cx: &mut impl Context<Comparer>, ticket: u64, rest: Range<u64>) {
-    let members = cx.which(|m| m.in_sync() && m.is_up());
+    let members = cx.which(|m| m.may_be_in_sync() && m.is_up());
     let result = CompareResult { replicas: members.len(), ..CompareResult::default() };
     cx.own().running = Some(Comparison { ticket, members, rest, active: 0, result });
     fill_window(cx);
@@ -116,7 +110,7 @@ fn fill_window(cx: &mut impl Context<Comparer>) {
         if running.rest.is_empty() || running.active >= WINDOW {
             return;
         }
-        if !running.members.without(core.which(Member::in_sync)).is_empty() {
+        if !running.members.without(core.which(Member::may_be_in_sync)).is_empty() {
             return abandon(cx);
         }
         let offset = running.rest.start;
@@ -128,6 +122,16 @@ fn fill_window(cx: &mut impl Context<Comparer>) {
         own.regions.insert(id, Region { offset, len, hashes: Hashes::new(running.members, len) });
         cx.lock(offset, offset + len, LockOwner::Job(Job::Compare(id)));
     }
+}
+
+pub fn range_granted(cx: &mut impl Context<Comparer>, id: u64) {
+    let Some(&Region { offset, len, ref hashes }) = cx.own().regions.get(&id) else { return };
+    let members = hashes.asked();
+    // A member that has left while the region waited for its lock would never answer.
+    if !members.without(cx.which(Member::may_be_in_sync)).is_empty() {
+        return abandon(cx);
+    }
+    cx.send_to_all(members, Purpose::Job(Job::Compare(id)), Request::Hash { offset, len });
 }
 
 /// Handles a member's hashes for region `id`.

@@ -4,6 +4,6 @@ mod comparison;
 mod scrub;
 
 pub use comparison::{
-    Comparer, abandon, answered, on_demand, region_failed, repair_cut_short, repair_ended,
-    scrub_if_due,
+    Comparer, abandon, answered, on_demand, range_granted, region_failed, repair_cut_short,
+    repair_ended, scrub_if_due,
 };

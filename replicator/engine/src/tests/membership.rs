@@ -397,14 +397,21 @@ fn comparison_includes_a_member_as_soon_as_raft_lists_it() {
 
 #[test]
 fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
-    let (mut world, slot) = World::active(2);
-    world.replicas[1].silent_until = world.now.after(ms(8000));
-    for block in [0, 256, 512] {
-        world.write(slot, block, 1, true);
+    // The member returns before the write has ended, or after it.
+    for away in [300, 1700] {
+        let (mut world, slot) = World::active(2);
+        world.replicas[0].extra =
+            |request| ms(if matches!(request, wire::Request::Write { .. }) { 1500 } else { 0 });
+        for block in [0, 256, 512] {
+            world.write(slot, block, 1, true);
+        }
+        world.step(slot, Input::Compare { ticket: 1 });
+        world.kill(1, false);
+        world.run(ms(away));
+        world.revive(1);
+        world.run(ms(10_000));
+        assert_eq!((&world.slots[slot].compared[..], world.isr()), (&[None][..], vec![0, 1]));
     }
-    world.step(slot, Input::Compare { ticket: 1 });
-    world.run(ms(20_000));
-    assert_eq!((&world.slots[slot].compared[..], world.isr()), (&[None][..], vec![0, 1]));
 }
 
 /// A volume's size is a multiple of the block size, but not necessarily of the hash block size.

@@ -127,7 +127,7 @@ fn fill_window(cx: &mut impl Context<Comparer>) {
 pub fn range_granted(cx: &mut impl Context<Comparer>, id: u64) {
     let Some(&Region { offset, len, ref hashes }) = cx.own().regions.get(&id) else { return };
     let members = hashes.asked();
-    // A member that has left while the region waited for its lock would never answer.
+    // A member that has left while the region waited for its lock lacks writes, and may never answer.
     if !members.without(cx.which(Member::may_be_in_sync)).is_empty() {
         return abandon(cx);
     }

@@ -1,17 +1,22 @@
-# The commands of README.md and CONTRIBUTING.md. All but `check`, `lint`, `deny` and `build` need root and install packages.
+# The commands of README.md and CONTRIBUTING.md. All but `check`, `programs`, `deny` and `build` need root and install packages.
 
-# `--profile lab` (Cargo.toml) optimises only the I/O path, and builds in a third of the time of a release.
+# `--profile lab` (Cargo.toml) optimises only the I/O path. scripts/cargo builds it once for the demos and all tests.
 PROFILE = lab
-shipped = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,replicator fdstore csi-node csi-controller cli volume-bench join)
-programs = $(shipped) -p lab
+packages = replicator fdstore csi-node csi-controller controller cli volume-bench join
+shipped = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,$(packages))
+# What the demo runs, and what an image has besides.
+demo_bins = $(addprefix --bin ,replicator fd-store csi-node csi-controller holdfast holdfast-lab)
+other_bins = $(addprefix --bin holdfast-,controller bench join leave handover)
+programs = $(if $(filter lab,$(PROFILE)),scripts/cargo build $(demo_bins) $(other_bins),$(shipped) -p lab)
 lab = target/$(PROFILE)/holdfast-lab
 
-.PHONY: demo kubernetes check test prove soak bench csi-sanity conformance kubernetes-e2e programs release upgrade-test build lint deny
+.PHONY: demo kubernetes check test test-cluster prove one soak bench csi-sanity conformance kubernetes-e2e programs release upgrade-test \
+  build deny
 
-# A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover.
+# A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover. `holdfast backup` is left out of the build.
 demo:
 	./scripts/prerequisites
-	$(programs)
+	scripts/cargo build $(demo_bins) --no-default-features
 	$(lab) demo
 
 # The same on a real Kubernetes cluster, which keeps running until `target/lab/holdfast-lab kubernetes down`.
@@ -23,23 +28,34 @@ kubernetes:
 
 # Formatting, clippy, and the tests that touch no device. Needs no root.
 check:
-	./scripts/check
+	./scripts/test check
 
-# Every check and test, with a fixed share of the simulators' seeds and of the Kubernetes scenarios.
+# Lints, all tests of the crates with a fixed share of the seeds, csi-sanity, and a lab test for each claim of docs/reliability.md.
 test:
 	./scripts/prerequisites tests
-	./scripts/test
+	./scripts/test test
 
-# All seeds, all scenarios, and mutation tests of what changed. Run it for a change to the core, and before a release.
+# Kubernetes, guest kernels, the browser, third-party servers and the other lab tests.
+test-cluster:
+	./scripts/prerequisites tests cluster
+	./scripts/test cluster
+
+# Both, with all seeds and scenarios, planted bugs, and mutation tests of what changed. For a change to the core, and before a release.
 prove:
-	./scripts/prerequisites prove
+	./scripts/prerequisites tests cluster prove
 	./scripts/test prove
+
+# The tests of any suite but Kubernetes whose names contain TEST, with their output: `make one TEST=restart::killed_fd_store`.
+one:
+	$(if $(TEST),,$(error name the test, as in: make one TEST=restart::killed_fd_store))
+	scripts/cargo build --bins --tests
+	scripts/nextest prove --run-ignored all --no-capture $(TEST)
 
 # The CSI conformance suite against the real plugins on a lab (docs/csi.md). Also part of `make test`.
 csi-sanity:
 	./scripts/prerequisites tests
 	$(programs)
-	cargo test --profile lab --locked --workspace --test csi_sanity
+	scripts/nextest test --test e2e csi_sanity::
 
 # The External Storage suite of Kubernetes, on a temporary cluster (docs/csi.md): `make conformance FOCUS=topology JOBS=4`.
 conformance:
@@ -60,7 +76,7 @@ soak:
 bench: PROFILE = $(if $(QUICK),lab,release)
 bench:
 	./scripts/prerequisites bench $(if $(QUICK),,peers) $(if $(CEPH),ceph)
-	$(programs) -p bench -p scale -p terabytes
+	$(programs) $(if $(QUICK),--bin bench --bin scale --bin terabytes,-p bench -p scale -p terabytes)
 	target/$(PROFILE)/terabytes $(if $(QUICK),--gib 256)
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
 	  PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
@@ -85,9 +101,10 @@ upgrade-test:
 	$(programs)
 	./scripts/upgrade-builds $(PROFILE)
 	$(MAKE) programs PROFILE=lab
-	PATH="$$PATH:/usr/sbin:/sbin" cargo test --profile lab --locked --workspace --test releases -- --nocapture
-	./scripts/kubernetes-installation "$$(./scripts/kubernetes-programs)" upgrade
+	scripts/nextest prove --test e2e --no-capture releases::
+	./scripts/kubernetes-installation upgrade
 
+# All programs, in target/lab.
 programs:
 	$(programs)
 
@@ -95,16 +112,13 @@ programs:
 build:
 	cargo build --release --locked --workspace --bins
 
-lint:
-	cargo fmt --all --check
-	cargo clippy --profile lab --locked --workspace --all-targets -- -D warnings
-
 # Licences, advisories and sources of the dependencies. Also part of `make test`.
 deny:
 	./scripts/deny
 
 # All scenarios of tests/kubernetes, on a temporary cluster.
 kubernetes-e2e:
-	./scripts/prerequisites tests
+	./scripts/prerequisites tests cluster
 	$(programs)
-	./scripts/kubernetes-e2e "$$(./scripts/kubernetes-programs)"
+	./scripts/kubernetes-e2e --run-ignored all
+	./scripts/kubernetes-installation

@@ -57,6 +57,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         &["proto/control.proto", "proto/snapshots.proto", "proto/transfer.proto"],
         &["proto"],
     )?;
+    tonic_prost_build::configure().compile_protos(&["proto/claims.proto"], &["proto"])?;
     // CSI calls that a plugin does not implement return UNIMPLEMENTED, as the specification requires.
     tonic_prost_build::configure()
         .generate_default_stubs(true)

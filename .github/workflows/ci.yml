@@ -43,8 +43,8 @@ jobs:
       - run: cargo run --locked -p cli -- --help
 
   test:
-    # Weekly and on request, the deep suite runs in place of `make test`.
-    name: make ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'prove' || 'test' }}
+    # Weekly and on request, the deep suite runs in place of `make test` and `make test-cluster`.
+    name: ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'make prove' || '.ci/run' }}
     needs: check
     runs-on: ubuntu-24.04
     timeout-minutes: 240
@@ -59,14 +59,10 @@ jobs:
       # Pools and containerd's overlayfs need a real filesystem, which the container's root is not.
       HOLDFAST_E2E_DIR: /labs
       TMPDIR: /labs
-      TARGET: ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'prove' || 'test' }}
+      SUITE: ${{ contains(fromJSON('["schedule", "workflow_dispatch"]'), github.event_name) && 'make prove' || '.ci/run' }}
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
           fetch-depth: 2
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
-          cache: false
-      - run: make "$TARGET"
+      - run: $SUITE

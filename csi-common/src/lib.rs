@@ -1,5 +1,5 @@
-//! Code shared by both CSI plugins: serving on a Unix socket, request validation, and the limit of
-//! one in-flight operation per volume.
+//! Code shared by both CSI plugins and the Kubernetes controllers: serving on a Unix socket,
+//! request validation, and the limit of one in-flight operation per volume.
 //!
 //! This crate must never log a request: requests may carry secrets.
 #![forbid(unsafe_code)]
@@ -13,8 +13,10 @@ mod failover_delay;
 pub mod fake;
 mod identity;
 mod inflight;
+mod members;
 mod options;
 mod plugin;
+mod readiness;
 mod serve;
 mod sync;
 pub mod volume_health;
@@ -29,8 +31,10 @@ pub use error::{RequestError, from_client};
 pub use failover_delay::{FAILOVER_DELAY, failover_delay};
 pub use identity::{Identity, PLUGIN_NAME, Readiness};
 pub use inflight::{Guard, InFlight};
+pub use members::follow_members;
 pub use options::Options;
-pub use plugin::{PluginError, probe, serve};
+pub use plugin::{PluginError, follow_credentials, probe, serve};
+pub use readiness::LeaderReachable;
 pub use serve::{ServeError, Socket, run};
 pub use sync::{CONTEXT_SYNC, SyncWithin};
 

@@ -2,8 +2,10 @@
 
 use crate::config::{ConfigError, log_to_stderr};
 use crate::serve::{ServeError, Socket, run};
+use client::credentials::{Credentials, enrolment};
 use proto::csi::ProbeRequest;
 use proto::csi::identity_client::IdentityClient;
+use std::path::Path;
 use std::time::Duration;
 use thiserror::Error;
 use tonic::transport::server::Router;
@@ -83,6 +85,17 @@ where
     // Do not wait for operations that outlived the grace period.
     runtime.shutdown_background();
     result.map(drop)
+}
+
+/// Loads the credentials at `path`, if there is one, and starts renewing them.
+///
+/// # Errors
+/// [`PluginError::Start`] if the file is missing or invalid.
+pub fn follow_credentials(path: Option<&Path>) -> Result<Option<Credentials>, PluginError> {
+    let Some(path) = path else { return Ok(None) };
+    let own = Credentials::follow(path).map_err(|error| PluginError::Start(error.into()))?;
+    tokio::spawn(enrolment::renew_forever(own.clone()));
+    Ok(Some(own))
 }
 
 /// Checks whether the plugin at `endpoint` (`unix:///path`) is ready: a liveness probe without a port.

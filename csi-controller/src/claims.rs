@@ -2,50 +2,60 @@
 //! which parameters had no effect.
 
 use crate::create::Spec;
+use client::Endpoint;
 use client::api::{Node, Volume};
 use csi_common::RequestError;
-use k8s::{EventSpec, NewClaim, Published};
-use k8s_openapi::jiff::Timestamp;
+use proto::claims::claims_client::ClaimsClient;
+use proto::claims::{ClaimEvent, GetClaimRequest, NewClaim};
 use proto::control::Pool;
-use tokio::sync::watch;
-use tonic::Status;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 /// With either of these parameters, kubelet passes a Secret to NodeStageVolume.
 const STAGE_SECRETS: [&str; 2] =
     ["csi.storage.k8s.io/node-stage-secret-name", "csi.storage.k8s.io/secret-name"];
 
-/// Access to claims, through the failover controller's connection to Kubernetes.
+/// Access to claims, through `holdfast-controller`.
 #[derive(Clone)]
-pub struct Claims {
-    pub seen: watch::Receiver<Published>,
-    /// The name of this node.
-    pub here: String,
-}
+pub struct Claims(ClaimsClient<Channel>);
 
 impl Claims {
+    /// Connects to the `holdfast-controller` at `endpoint` on first use.
+    #[must_use]
+    pub fn new(endpoint: &Endpoint) -> Self {
+        Self(ClaimsClient::new(endpoint.channel(None)))
+    }
+
     /// Reads the claim `namespace/name`. `None` if the request names no claim.
     ///
     /// # Errors
-    /// UNAVAILABLE if Kubernetes does not answer. FAILED_PRECONDITION if the claim or its class is
-    /// gone, which tells csi-provisioner that no volume is being created.
+    /// UNAVAILABLE if the controller or Kubernetes does not answer. FAILED_PRECONDITION if the claim
+    /// or its class is gone, which tells csi-provisioner that no volume is being created.
     pub(crate) async fn read(&self, claim: &str) -> Result<Option<NewClaim>, Status> {
         let Some((namespace, name)) = claim.split_once('/') else { return Ok(None) };
-        let kubernetes = self.seen.borrow().kubernetes.clone();
-        let found = kubernetes.new_claim(namespace, name).await.map_err(|error| {
-            let error = anyhow::Error::from(error);
-            Status::unavailable(format!("cannot read the claim {claim}: {error:#}"))
-        })?;
-        found.map(Some).ok_or_else(|| {
-            Status::failed_precondition(format!("the claim {claim} or its class no longer exists"))
-        })
+        let request = GetClaimRequest { namespace: namespace.into(), name: name.into() };
+        match self.0.clone().get_claim(request).await {
+            Ok(found) => Ok(Some(found.into_inner())),
+            Err(status) if status.code() == Code::NotFound => Err(Status::failed_precondition(
+                format!("the claim {claim} or its class no longer exists"),
+            )),
+            Err(status) => Err(Status::unavailable(format!(
+                "cannot read the claim {claim} through holdfast-controller: {}",
+                status.message()
+            ))),
+        }
     }
 
     /// Emits an Event on the claim. A failure is only logged.
     pub(crate) async fn notify(&self, claim: &NewClaim, reason: &'static str, text: String) {
-        let kubernetes = self.seen.borrow().kubernetes.clone();
-        let subject = claim.target.clone();
-        let event = EventSpec { subject, reason: reason.into(), text, warning: false };
-        if let Err(error) = kubernetes.emit(&event, &self.here, Timestamp::now()).await {
+        let event = ClaimEvent {
+            namespace: claim.namespace.clone(),
+            name: claim.name.clone(),
+            uid: claim.uid.clone(),
+            reason: reason.into(),
+            text,
+        };
+        if let Err(error) = self.0.clone().emit_event(event).await {
             tracing::warn!(reason, %error, "cannot emit an Event");
         }
     }

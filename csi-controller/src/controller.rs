@@ -15,7 +15,7 @@ use csi_common::{
     CONTEXT_SYNC, FAILOVER_DELAY, FsType, InFlight, RequestError, VOLUME_UNIT, capability,
     from_client, non_empty, volume_id, volume_size,
 };
-use k8s::NewClaim;
+use proto::claims::NewClaim;
 use proto::csi::controller_get_volume_response::VolumeStatus;
 use proto::csi::controller_server::Controller;
 use proto::csi::controller_service_capability::{Rpc, Type, rpc};

@@ -4,11 +4,10 @@
 //! The plugin keeps no state of its own: Raft's metadata is the only record of what exists. Every
 //! call has a deadline.
 //!
-//! The `csi-controller` program also runs the crates under `controller/` (failover, the admission
-//! webhook, the CA, metrics and the web UI). `main.rs` wires them up.
+//! It has no Kubernetes client. On Kubernetes, `holdfast-controller` runs in the same pod, issues
+//! the plugin's certificate, and answers its questions about claims (`claims.proto`).
 #![forbid(unsafe_code)]
 
-mod bindings;
 mod capacity;
 mod check;
 mod claims;
@@ -18,10 +17,8 @@ mod create;
 mod foreign;
 mod groups;
 mod limits;
-mod members;
 mod parameters;
 mod portworx;
-mod readiness;
 mod snapshot_metadata;
 mod snapshots;
 mod source;
@@ -29,10 +26,7 @@ mod source;
 mod tests;
 mod topology;
 
-pub use bindings::record_bindings;
 pub use claims::Claims;
 pub use controller::ControllerService;
 pub use groups::GroupService;
-pub use members::follow_members;
-pub use readiness::LeaderReachable;
 pub use snapshot_metadata::MetadataService;

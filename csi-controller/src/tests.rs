@@ -5,8 +5,9 @@ mod health;
 mod options;
 mod snapshots;
 
-use crate::{ControllerService, LeaderReachable};
+use crate::ControllerService;
 use client::Client;
+use csi_common::LeaderReachable;
 use csi_common::fake::{FakeControl, FakeServer};
 use csi_common::{Identity, Readiness};
 use proto::control::GetCapacityResponse as Capacity;

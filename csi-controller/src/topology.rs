@@ -1,7 +1,7 @@
 //! Maps CSI topologies to Holdfast's segments and nodes.
 
 use csi_common::{RequestError, TOPOLOGY_NODE, TOPOLOGY_ZONE};
-use k8s::NewClaim;
+use proto::claims::NewClaim;
 use proto::control::{Node, Segment};
 use proto::csi::{Topology, TopologyRequirement};
 use std::collections::BTreeSet;
@@ -101,7 +101,6 @@ impl Requirement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
 
     fn cluster() -> [Node; 3] {
         [(1, "a"), (2, "b"), (3, "b")].map(|(node, zone)| Node {
@@ -114,10 +113,9 @@ mod tests {
 
     fn claim(restricted: bool) -> NewClaim {
         NewClaim {
-            target: k8s::EventTarget::Claim("db".into(), "data".into(), "uid".into()),
             annotations: [("volume.kubernetes.io/selected-node".into(), "n2".into())].into(),
             restricted,
-            parameters: BTreeMap::new(),
+            ..NewClaim::default()
         }
     }
 

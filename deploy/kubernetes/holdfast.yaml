@@ -766,14 +766,15 @@ spec:
       volumes:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
-      - name: csi-controller
+      - name: controller
         image: localhost/holdfast:0.3.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command:
-        - /usr/bin/csi-controller
+        - /usr/bin/holdfast-controller
         # All containers of a pod share /dev/shm. With an emptyDir, `kubectl drain` would require --delete-emptydir-data.
-        - --endpoint=unix:///dev/shm/csi.sock
+        - --endpoint=unix:///dev/shm/controller.sock
+        - --csi-credentials=/dev/shm/csi.pem
         - --replicators=$(HOST_IP)
         - --ca-namespace=holdfast-system
         - --failover=on
@@ -797,6 +798,27 @@ spec:
         ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
         volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
+        livenessProbe:
+          exec: {command: [/usr/bin/holdfast-controller, --probe, --endpoint=unix:///dev/shm/controller.sock]}
+          initialDelaySeconds: 30
+          periodSeconds: 10
+          timeoutSeconds: 5
+          failureThreshold: 63
+      - name: csi-controller
+        image: localhost/holdfast:0.3.0
+        imagePullPolicy: IfNotPresent
+        terminationMessagePolicy: FallbackToLogsOnError
+        command:
+        - /usr/bin/csi-controller
+        - --endpoint=unix:///dev/shm/csi.sock
+        - --replicators=$(HOST_IP)
+        - --controller=unix:///dev/shm/controller.sock
+        - --credentials=/dev/shm/csi.pem
+        - --log=info
+        env:
+        - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+        securityContext: *none
+        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
         livenessProbe:
           exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
@@ -853,7 +875,7 @@ webhooks:
   # The webhook is optional: without an answer the pod is scheduled as usual.
   failurePolicy: Ignore
   timeoutSeconds: 1
-  # Each csi-controller adds its own certificate to caBundle.
+  # Each holdfast-controller adds its own certificate to caBundle.
   clientConfig:
     service: {name: holdfast-placement, namespace: holdfast-system}
   rules:

@@ -81,3 +81,17 @@ pub mod registration {
 
 /// The descriptors of csi.proto (an encoded `FileDescriptorSet`), for the test that checks its field numbers.
 pub const CSI_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/csi.bin"));
+
+/// `holdfast.claims.v1`: what the CSI controller asks of the Kubernetes controllers.
+pub mod claims {
+    tonic::include_proto!("holdfast.claims.v1");
+
+    impl NewClaim {
+        /// The node that the scheduler chose for the claim's first pod; `None` with immediate
+        /// binding.
+        #[must_use]
+        pub fn selected_node(&self) -> Option<&String> {
+            self.annotations.get("volume.kubernetes.io/selected-node")
+        }
+    }
+}

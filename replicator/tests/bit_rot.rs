@@ -1,12 +1,9 @@
 //! Corrupts pools behind the stores' backs, with the whole data path but no Raft. A block that is
 //! damaged on one replica is served from the other and repaired, a block that is damaged on both is
 //! an error, and wrong data is never served.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
-use common::data_nodes::{DataNodes, SIZE};
-use common::nbd::Client;
+use crate::common::data_nodes::{DataNodes, SIZE};
+use crate::common::nbd::Client;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -38,13 +35,15 @@ impl Rng {
 /// The content that round `round` writes to `block`; unique for each pair.
 fn content(block: u64, round: u64) -> Vec<u8> {
     let mut rng = Rng((block << 20) + round + 1);
-    (0..BLOCK / 8).flat_map(|_| rng.next().to_le_bytes()).collect()
+    // This code is not optimised, and generating every byte would take most of the test's time.
+    let sector = |_| rng.next().to_le_bytes().repeat(512 / 8);
+    (0..BLOCK / 512).map(sector).collect::<Vec<_>>().concat()
 }
 
 async fn write_all(disk: &Client, round: u64) {
     for first in (0..BLOCKS).step_by(256) {
-        let bytes = (first..first + 256).flat_map(|block| content(block, round)).collect();
-        disk.put(first * BLOCK, bytes).await.unwrap();
+        let blocks: Vec<_> = (first..first + 256).map(|block| content(block, round)).collect();
+        disk.put(first * BLOCK, blocks.concat()).await.unwrap();
     }
     disk.flush().await.unwrap();
 }

@@ -1,14 +1,11 @@
 //! Three complete daemons in one process, with real Raft, file pools and loopback sockets, driven
 //! through their control sockets.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
+use crate::common::{Cluster, HANG_TIMEOUT, addresses, nbd, until, volume_of};
 use client::api::{
     AddNodeRequest, Attachment, CreateVolumeRequest, ModifyVolumeRequest, RaftRole, Volume,
 };
 use client::{Client, Error};
-use common::{Cluster, HANG_TIMEOUT, addresses, nbd, until, volume_of};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -216,9 +213,9 @@ async fn volume_placed_on_a_dead_node_is_created_elsewhere() {
 async fn nodes_find_each_other_at_new_addresses() {
     let mut cluster = Cluster::start().await;
     let volume = cluster.client(2).create_volume(request("v")).await.unwrap();
-    cluster.nodes.iter_mut().for_each(common::Node::kill);
+    cluster.nodes.iter_mut().for_each(crate::common::Node::kill);
     cluster.readdress();
-    cluster.nodes.iter_mut().for_each(common::Node::start);
+    cluster.nodes.iter_mut().for_each(crate::common::Node::start);
     for node in 1..=3 {
         cluster.ready(node).await;
     }

@@ -1,12 +1,9 @@
 //! Data threads of several nodes in one process, on real pools (files), loopback sockets and the
 //! NBD front-end, without Raft: the test plays the control plane.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
-use common::HANG_TIMEOUT;
-use common::data_nodes::{DataNodes, SIZE};
-use common::nbd::Client;
+use crate::common::HANG_TIMEOUT;
+use crate::common::data_nodes::{DataNodes, SIZE};
+use crate::common::nbd::Client;
 use data::DataEvent;
 use metadata::Limits;
 use nix::sys::socket::{

@@ -1,12 +1,9 @@
 //! Group snapshots with complete daemons (R26): the order of writes across nodes, and all or nothing.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
+use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, EventKind, Passphrases, Snapshot};
-use common::{Cluster, nbd, until, volume_of};
 use core::time::Duration;
 use futures::future::join_all;
 use tokio::sync::watch;

@@ -74,7 +74,7 @@ fn victim() {
 
 fn spawn(dir: &Path) -> Child {
     std::process::Command::new(env::current_exe().unwrap())
-        .args(["--exact", "victim", "--ignored", "--nocapture", "--test-threads=1"])
+        .args(["--exact", "metadata_kill::victim", "--ignored", "--nocapture", "--test-threads=1"])
         .env(DIR, dir)
         .stdout(Stdio::piped())
         .spawn()

@@ -1,9 +1,6 @@
 //! A node without a pool votes and attaches volumes, and a node can give up its pool.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
-use common::{Cluster, nbd, serve, until, volume_of};
+use crate::common::{Cluster, nbd, serve, until, volume_of};
 
 const SIZE: u64 = 16 << 20;
 

@@ -1,10 +1,7 @@
 //! R11 with complete daemons: a node returns with the wrong pool, or with an old image of its pool.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
+use crate::common::{Cluster, HANG_TIMEOUT, nbd, serve, until, volume_of};
 use client::api::{CreateVolumeRequest, NodeState, ReplicaStatus};
-use common::{Cluster, HANG_TIMEOUT, nbd, serve, until, volume_of};
 use tokio::sync::watch;
 use types::PoolId;
 use uuid::Uuid;

@@ -1,12 +1,9 @@
 //! R27 with complete daemons: one of three nodes stays down, its replica is rebuilt on the third
 //! node, and its old replica is deleted when it returns after all.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
+use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
 use client::api::{ReplicaStatus, Volume};
-use common::{Cluster, nbd, until, volume_of};
 
 const SIZE: u64 = 32 << 20;
 /// The shortest time that a daemon accepts.

@@ -1,13 +1,10 @@
 //! R26 with complete daemons: snapshots of attached and detached volumes, restores and clones,
 //! replicas that go down and return, and deletion in any order.
-#![allow(clippy::unwrap_used, missing_docs)]
 
-mod common;
-
+use crate::common::{Cluster, nbd, until, volume_of};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, Snapshot, Volume, VolumeState};
 use client::{Client, Error};
-use common::{Cluster, nbd, until, volume_of};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tonic::Code;

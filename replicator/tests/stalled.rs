@@ -1,12 +1,9 @@
 //! A daemon with a hung thread exits, so that other nodes take over. A daemon that was paused as a
 //! whole continues.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
+use crate::common::{HANG_TIMEOUT, addresses, until};
 use client::Client;
 use client::api::EventKind;
-use common::{HANG_TIMEOUT, addresses, until};
 use hostio::watchdog::Timeouts;
 use nix::sys::ptrace;
 use nix::sys::signal::{Signal, kill};

@@ -9,6 +9,7 @@
 //! operation.
 #![forbid(unsafe_code)]
 
+mod csi_file;
 mod scraper;
 
 use core::time::Duration;
@@ -22,6 +23,7 @@ use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, ResourceExt};
 use serde_json::json;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::SystemTime;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
@@ -65,10 +67,21 @@ pub enum CaError {
     Content(String),
 }
 
-/// Signs the certificate requests of the nodes in `namespace`, and renews the credentials of the
-/// CSI controller (`own`), the `failover` controller and Prometheus. Never returns.
-pub async fn run(kubernetes: Client, namespace: String, own: Credentials, failover: Credentials) {
-    let signer = Signer { kubernetes, namespace, own, failover };
+/// The credentials in this pod that the CA keeps current.
+#[derive(Default)]
+pub struct Renewed {
+    /// Those of this process.
+    pub own: Credentials,
+    /// Those of the failover controller.
+    pub failover: Credentials,
+    /// The file from which the CSI controller plugin reads its credentials.
+    pub csi_file: Option<PathBuf>,
+}
+
+/// Signs the certificate requests of the nodes in `namespace`, and renews the credentials of this
+/// pod and of Prometheus. Never returns.
+pub async fn run(kubernetes: Client, namespace: String, renewed: Renewed) {
+    let signer = Signer { kubernetes, namespace, renewed };
     let renewing = async {
         loop {
             match timeout(CHECK_TIMEOUT, signer.renew()).await {
@@ -80,8 +93,12 @@ pub async fn run(kubernetes: Client, namespace: String, own: Credentials, failov
                     tracing::warn!("cannot check the CA: the Kubernetes API timed out")
                 }
             }
-            sleep(if signer.own.current().is_some() { CHECK_INTERVAL } else { RETRY_BACKOFF })
-                .await;
+            sleep(if signer.renewed.own.current().is_some() {
+                CHECK_INTERVAL
+            } else {
+                RETRY_BACKOFF
+            })
+            .await;
         }
     };
     tokio::join!(renewing, answer_all(&signer));
@@ -96,12 +113,7 @@ pub async fn issue(
     namespace: String,
     subject: Subject,
 ) -> Result<String, CaError> {
-    let signer = Signer {
-        kubernetes,
-        namespace,
-        own: Credentials::default(),
-        failover: Credentials::default(),
-    };
+    let signer = Signer { kubernetes, namespace, renewed: Renewed::default() };
     let Stored { cluster, ca } =
         signer.load().await?.ok_or_else(|| CaError::Content("no node has registered".into()))?;
     Ok(ca.issue(cluster, subject)?)
@@ -134,8 +146,7 @@ async fn answer_all(signer: &Signer) {
 struct Signer {
     kubernetes: Client,
     namespace: String,
-    own: Credentials,
-    failover: Credentials,
+    renewed: Renewed,
 }
 
 /// The CA as currently stored in Kubernetes.
@@ -180,7 +191,7 @@ impl Signer {
 
     async fn try_load(&self) -> Result<Option<Stored>, CaError> {
         let found = self.secrets().get_opt(SECRET).await?;
-        let own = self.own.current();
+        let own = self.renewed.own.current();
         // A lost registry is recreated only when a node's pod starts, and renewals must not wait
         // for that.
         let noted = found.as_ref().and_then(|secret| text_of(secret, CLUSTER).ok()?.parse().ok());
@@ -216,13 +227,13 @@ impl Signer {
         Ok(Some(Stored { cluster, ca }))
     }
 
-    /// Renews the certificates of this process and of Prometheus when they are due, and publishes
+    /// Renews the certificates of this pod and of Prometheus when they are due, and publishes
     /// the CA's fingerprint.
     async fn renew(&self) -> Result<(), CaError> {
         let Some(Stored { cluster, ca }) = self.load().await? else { return Ok(()) };
         let fingerprint = ca.fingerprint();
         for (credentials, subject) in
-            [(&self.own, Subject::Controller), (&self.failover, Subject::Failover)]
+            [(&self.renewed.own, Subject::Controller), (&self.renewed.failover, Subject::Failover)]
         {
             let issue = || TlsIdentity::parse(&ca.issue(cluster, subject)?);
             match credentials.current() {
@@ -235,6 +246,9 @@ impl Signer {
                 }
                 Some(_) => {}
             }
+        }
+        if let Some(path) = &self.renewed.csi_file {
+            csi_file::renew(path, &ca, cluster, SystemTime::now())?;
         }
         let published = self.maps().get(SECRET).await?.data.unwrap_or_default();
         if published.get("fingerprint").is_none_or(|published| published != fingerprint) {

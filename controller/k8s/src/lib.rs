@@ -16,7 +16,6 @@ pub use affinity::{AllowedNodes, PINNED_NODE, names_its_node, unpin};
 pub use api::{CallError, ConnectError, Deletion, Kubernetes};
 pub use cache::Cache;
 pub use event::{EventSpec, EventTarget};
-pub use provisioning::NewClaim;
 pub use state::{Published, View, Volumes, can_serve, is_down, is_up};
 pub use views::{
     Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,

@@ -1,4 +1,4 @@
-//! The accept loop of all HTTP servers in `csi-controller`: the admission webhook, the metrics
+//! The accept loop of all HTTP servers in `holdfast-controller`: the admission webhook, the metrics
 //! exporter and the web UI. It serves an axum [`Router`] over HTTP/1.1, within [`Limits`].
 //!
 //! These servers share a process with the failover controller, so a peer must never be able to

@@ -147,6 +147,7 @@ resources:
   fdStore: {requests: {cpu: 1m, memory: 8Mi}}
   nodeSidecars: {requests: {cpu: 1m, memory: 16Mi}}
   controller: {requests: {cpu: 10m, memory: 32Mi}}
+  # csi-controller and the CSI sidecars.
   controllerSidecars: {requests: {cpu: 10m, memory: 32Mi}}
   # The Jobs of backups and restores.
   mover: {requests: {cpu: 100m, memory: 256Mi}}

@@ -40,6 +40,23 @@ impl Endpoint {
         self.channel_with(credentials, KEEPALIVE_TIMEOUT)
     }
 
+    /// Whether the addresses that this replicator names are meant for the caller's network too.
+    ///
+    /// A Unix socket can lead into another network namespace, such as a node of a lab. A call to one
+    /// of its addresses would leave by the caller's default route, towards an unrelated host.
+    /// False as well while nothing listens on the socket, because the answer is unknown then.
+    pub async fn shares_network(&self) -> bool {
+        let Self::Unix(path) = self else { return true };
+        let Ok(stream) = UnixStream::connect(path).await else { return false };
+        let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/net")).ok();
+        let pid = stream.peer_cred().ok().and_then(|peer| peer.pid());
+        match (pid.and_then(|pid| namespace(&pid.to_string())), namespace("thread-self")) {
+            (Some(theirs), Some(ours)) => theirs == ours,
+            // A process in another container is invisible. Holdfast's pods use the host's network.
+            _ => true,
+        }
+    }
+
     /// `silence` is how long a ping may stay unanswered.
     pub(crate) fn channel_with(
         &self,

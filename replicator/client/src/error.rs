@@ -18,6 +18,12 @@ pub enum Error {
         "endpoint {text:?}: {reason}; accepted: http://IP:PORT, IP:PORT, IP or unix:///ABSOLUTE/PATH"
     )]
     Endpoint { text: String, reason: String },
+    /// A node has no endpoint, and its address cannot be reached from the caller's network.
+    #[error(
+        "node {node} is in another network namespace, and none of the endpoints is its socket; name \
+         the sockets of all nodes (for a lab: eval \"$(holdfast-lab env)\")"
+    )]
+    OtherNetwork { node: String },
     /// The replicator returned an error that a retry would not fix.
     #[error("{call} at {endpoint}: {}", status.message())]
     Status {
@@ -57,6 +63,7 @@ impl Error {
     pub fn code(&self) -> Code {
         match self {
             Self::NoEndpoint | Self::Endpoint { .. } => Code::InvalidArgument,
+            Self::OtherNetwork { .. } => Code::Unavailable,
             Self::Status { status, .. } => status.code(),
             Self::Deadline { last: Some(_), .. } => Code::Unavailable,
             Self::Deadline { last: None, .. } => Code::DeadlineExceeded,
@@ -103,4 +110,14 @@ pub(crate) fn suggest_credentials(status: Status) -> Status {
     let mut explained = Status::new(status.code(), message);
     explained.set_source(std::sync::Arc::new(status));
     explained
+}
+
+/// Adds what to do to a redirect that leads into another network namespace.
+pub(crate) fn suggest_sockets(redirect: Status) -> Status {
+    let message = format!(
+        "{}; its address is in another network namespace, so name the sockets of all nodes as \
+         endpoints (for a lab: eval \"$(holdfast-lab env)\")",
+        redirect.message()
+    );
+    Status::with_metadata(redirect.code(), message, redirect.metadata().clone())
 }

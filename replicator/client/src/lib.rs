@@ -276,7 +276,7 @@ impl Client {
             let endpoint = route.target().ok_or(Error::NoEndpoint)?;
             let left = deadline.saturating_duration_since(Instant::now());
             let answer = timeout_at(deadline, attempt(self.channel(&endpoint), left)).await;
-            let status = match answer {
+            let mut status = match answer {
                 Err(_) => return Err(Error::Deadline { call, after, last }),
                 Ok(Ok(response)) => {
                     if scope == Scope::Leader {
@@ -293,7 +293,13 @@ impl Client {
             };
             let backoff = match (scope, classify(&status)) {
                 (Scope::Leader, Verdict::Redirect(leader)) if self.follow => {
-                    route.redirected(leader)
+                    if endpoint.shares_network().await {
+                        route.redirected(leader)
+                    } else {
+                        status = error::suggest_sockets(status);
+                        self.forget(&endpoint, false);
+                        route.unavailable()
+                    }
                 }
                 (Scope::Leader, Verdict::Redirect(_)) => {
                     self.forget(&endpoint, false);

@@ -35,8 +35,20 @@ impl Credentials {
         let credentials =
             Self(Arc::new(Shared { path: Some(path.to_owned()), ..Shared::default() }));
         credentials.replace(texts.parse()?);
-        tokio::spawn(reread(path.to_owned(), texts, Arc::downgrade(&credentials.0)));
+        tokio::spawn(reread(path.to_owned(), Some(texts), Arc::downgrade(&credentials.0)));
         Ok(credentials)
+    }
+
+    /// Like [`Self::follow`], for a file that another process is yet to write. Until then, every
+    /// connection fails.
+    #[must_use]
+    pub fn follow_once_created(path: &Path) -> Self {
+        Self::follow(path).unwrap_or_else(|error| {
+            tracing::info!(%error, "waiting for credentials");
+            let shared = Arc::new(Shared { path: Some(path.to_owned()), ..Shared::default() });
+            tokio::spawn(reread(path.to_owned(), None, Arc::downgrade(&shared)));
+            Self(shared)
+        })
     }
 
     /// Credentials that are not backed by a file.
@@ -101,14 +113,16 @@ impl Credentials {
     }
 }
 
-async fn reread(path: PathBuf, mut known: Texts, shared: Weak<Shared>) {
+async fn reread(path: PathBuf, mut known: Option<Texts>, shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(RELOAD_INTERVAL).await;
         let Some(credentials) = shared.upgrade().map(Credentials) else { return };
         let Ok(texts) = on_disk(&path, Texts::read).await else { continue };
         let previous_ca_expires_at =
             credentials.current().and_then(|now| now.previous_ca_expires_at());
-        if texts == known && previous_ca_expires_at.is_none_or(|end| SystemTime::now() < end) {
+        if known.as_ref() == Some(&texts)
+            && previous_ca_expires_at.is_none_or(|end| SystemTime::now() < end)
+        {
             continue;
         }
         match texts.parse() {
@@ -120,6 +134,6 @@ async fn reread(path: PathBuf, mut known: Texts, shared: Weak<Shared>) {
                 tracing::error!(%error, "cannot load the new credentials; keeping the current ones")
             }
         }
-        known = texts;
+        known = Some(texts);
     }
 }

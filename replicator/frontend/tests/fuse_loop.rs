@@ -1,9 +1,6 @@
 //! FUSE with a loop device on it, against the running kernel. Needs root.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Counters, Filesystem, Mounted, succeed, until};
+use crate::common::{Counters, Filesystem, Mounted, succeed, until};
 use hostio::loopdev::{self, LoopDevice};
 use std::fs::{File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -237,7 +234,7 @@ fn a_device_whose_server_is_dead_is_found_and_detached() {
     let Some(mut mounted) = Mounted::new(SIZE) else { return };
     let attached = mounted.attach();
     // The descriptor closes with the thread, as it does when a process is killed.
-    mounted.server = common::Server::start(SIZE);
+    mounted.server = crate::common::Server::start(SIZE);
     let direct = attached.open(true);
     assert!(direct.write_at(pattern(1, 4096).as_slice(), 0).is_err());
     drop(direct);

@@ -1,9 +1,6 @@
 //! Tests the NBD server against third-party clients.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Connect, Counters, Server, succeed, tool};
+use crate::common::{Connect, Counters, Server, succeed, tool};
 use frontend::{Export, Frontend, NbdConnection};
 use hostio::clock::boottime;
 use std::io::{Read, Seek, SeekFrom, Write};

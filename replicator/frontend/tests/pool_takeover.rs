@@ -1,10 +1,7 @@
 //! Tests R12 with a slow disk: a loop device over FUSE whose writes are held until the test
 //! releases them. Needs root.
-#![allow(clippy::unwrap_used)]
 
-mod common;
-
-use common::{Attached, Counters, Mounted, succeed, until};
+use crate::common::{Attached, Counters, Mounted, succeed, until};
 use hostio::pool::PoolFile;
 use hostio::{HostError, Op, Ring, Token};
 use std::io::{BufRead, BufReader};
@@ -52,7 +49,7 @@ fn takeover(mounted: &Mounted, pool: &Path) {
     mounted.server.hold(true);
     let held = Counters::get(&counters.held);
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "writer", "--nocapture"])
+        .args(["--exact", "pool_takeover::writer", "--nocapture"])
         .env(POOL, pool)
         .stdout(Stdio::piped())
         .spawn()
@@ -99,7 +96,7 @@ fn file_stays_locked_until_a_killed_owners_writes_complete() {
     let dir = tempfile::tempdir().unwrap();
     let at = dir.path().to_str().unwrap();
     succeed("mount", &["-t", "ext4", attached.text(), at]).unwrap();
-    let filesystem = common::Filesystem(dir.path().to_owned());
+    let filesystem = crate::common::Filesystem(dir.path().to_owned());
     let pool = dir.path().join("pool");
     // Write the file once, so that only data writes are held later, not journal writes.
     std::fs::write(&pool, vec![1; (WRITES << 20) as usize]).unwrap();

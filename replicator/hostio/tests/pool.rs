@@ -1,5 +1,4 @@
 //! R12: one owner per pool, on files and on block devices, and what happens when it is killed.
-#![allow(clippy::unwrap_used)]
 
 use hostio::loopdev::LoopDevice;
 use hostio::pool::PoolFile;
@@ -18,9 +17,9 @@ fn pool_file(dir: &Path) -> PathBuf {
     path
 }
 
-/// Serializes the tests. A child inherits all of its parent's descriptors, so a device that another
-/// test has closed would stay in use until the child's exec.
-static SERIAL: Mutex<()> = Mutex::new(());
+/// Serializes the tests where they share a process. A child inherits its parent's descriptors and
+/// mounts, so a device that another test has released would stay in use.
+pub static SERIAL: Mutex<()> = Mutex::new(());
 
 /// A test's directory and its lock on [`SERIAL`].
 struct Fixture {
@@ -203,7 +202,7 @@ fn a_killed_owners_writes_do_not_land_after_the_next_one_has_opened() {
     let path = pool_file(dir.path());
     for round in 0..5u32 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "writer", "--nocapture"])
+            .args(["--exact", "pool::writer", "--nocapture"])
             .env(CHILD, &path)
             .stdout(Stdio::piped())
             .spawn()

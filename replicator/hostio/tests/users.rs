@@ -1,7 +1,7 @@
 //! Tests for finding the users of a device, and for reaching filesystems that are no longer
 //! mounted.
-#![allow(clippy::unwrap_used)]
 
+use crate::pool::SERIAL;
 use hostio::loopdev::{self, LoopDevice};
 use hostio::mountinfo::DeviceNumber;
 use hostio::superblock::Superblock;
@@ -10,7 +10,7 @@ use std::fs::File;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 fn run(program: &str, arguments: &[&str]) {
@@ -123,10 +123,6 @@ fn named(users: &[User], expected: &Path, unshared: &Unshared) -> bool {
     };
     users.iter().any(is)
 }
-
-/// Serializes the tests, because one test's private mount namespace would inherit the other's
-/// mounts.
-static SERIAL: Mutex<()> = Mutex::new(());
 
 #[test]
 fn users_are_found_in_other_mount_namespaces() {

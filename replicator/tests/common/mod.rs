@@ -1,5 +1,4 @@
 //! Shared fixtures for the daemon's integration tests.
-#![allow(dead_code, unreachable_pub)]
 
 pub mod data_nodes;
 pub mod nbd;

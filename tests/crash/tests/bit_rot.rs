@@ -1,5 +1,4 @@
 //! Corrupt data is never served.
-#![allow(clippy::unwrap_used)]
 
 use crash::rot::{Moment, RotTally, run};
 

@@ -1,6 +1,5 @@
 //! No power cut loses data that the store acknowledged as durable. To show that the test can fail,
 //! a disk that breaks its own guarantees must be detected.
-#![allow(clippy::unwrap_used)]
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,9 +10,9 @@ use crash::run::{Plan, Tally, run};
 
 /// The number of images in `make prove`. `make test` runs only the first of [`PARTS`] parts.
 const IMAGES: u64 = 160_000;
-const PARTS: u64 = 8;
+const PARTS: u64 = 32;
 /// The approximate number of seeds per part.
-const SEEDS: u64 = 20;
+const SEEDS: u64 = 5;
 
 #[test]
 fn nothing_is_lost_whatever_survives_a_cut() {

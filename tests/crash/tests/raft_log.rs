@@ -1,19 +1,20 @@
 //! No power cut loses anything that the Raft log acknowledged, and a directory that breaks its
 //! guarantees is detected.
-#![allow(clippy::unwrap_used)]
 
 use crash::files::FileLie;
 use crash::raft::{RaftPlan, run};
 use crash::run::Tally;
 
-/// Images of the log in `make test`.
+/// Images of the log in `make prove`. `make test` runs only the first of [`PARTS`] parts.
 const IMAGES: u64 = 100_000;
+const PARTS: u64 = 4;
 
 #[test]
 fn nothing_acknowledged_is_lost() {
     let mut total = Tally::default();
+    let images = if kit::part(PARTS).is_some() { kit::share(IMAGES / PARTS) } else { IMAGES };
     let mut seed = 0;
-    while total.images < kit::share(IMAGES) && total.losses.is_empty() {
+    while total.images < images && total.losses.is_empty() {
         seed += 1;
         total.add(run(seed, RaftPlan::DEFAULT));
     }

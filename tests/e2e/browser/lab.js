@@ -40,7 +40,7 @@ async function withPage(work) {
     await work(page, {
       link: status.match(/http:\S+#token=\S+/)[0],
       hub: status.match(/hf\d+-hub/)[0],
-      controller: Number(status.match(/csi-controller (\d+)/)[1]),
+      controller: Number(status.match(/holdfast-controller (\d+)/)[1]),
     });
   } catch (error) {
     console.error(error, "\nPage content:\n", await page.locator("body").innerText());

@@ -19,13 +19,11 @@ use lab::{Guard, Lab, Plan, daemons, down};
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 use std::fs::File;
-use std::io::Write as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
-use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep};
 
 /// How long a test waits for a state. It exists only to end a hang, so it is generous.
@@ -37,15 +35,12 @@ const SLOW_RESTART: Duration = Duration::from_millis(1500);
 /// How many lines of each replicator's log a failed test prints.
 const LAST_LINES: usize = 60;
 
-/// Each test program runs one lab at a time, to limit the load on the machine.
-static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 static NEXT: AtomicU32 = AtomicU32::new(1);
 
 /// A test's lab, torn down when dropped.
 pub struct TestLab {
     lab: Lab,
     _guard: Guard,
-    _exclusive: Option<MutexGuard<'static, ()>>,
 }
 
 impl core::ops::Deref for TestLab {
@@ -81,7 +76,7 @@ pub fn unused_dir() -> PathBuf {
     PathBuf::from(format!("/var/lib/hf-e2e-{}-{number}", std::process::id()))
 }
 
-/// Starts a lab of `nodes` nodes and waits until it is ready. Takes the [`exclusive`] lock first.
+/// Starts a lab of `nodes` nodes and waits until it is ready.
 ///
 /// # Errors
 /// If it does not come up.
@@ -133,14 +128,6 @@ pub async fn lab_with_certificates(tls: bool) -> Result<TestLab> {
     lab_with(Plan { plain: !tls, ..plan(3) }).await
 }
 
-/// Starts an additional lab, for a test that already holds the [`exclusive`] lock.
-///
-/// # Errors
-/// If it does not come up.
-pub async fn additional_lab(nodes: u64) -> Result<TestLab> {
-    up(plan(nodes)).await
-}
-
 /// The plan of a test's lab, to be adjusted and passed to [`lab_with`].
 #[must_use]
 pub fn plan(nodes: u64) -> Plan {
@@ -152,16 +139,9 @@ pub fn plan(nodes: u64) -> Plan {
 /// # Errors
 /// If it does not come up.
 pub async fn lab_with(plan: Plan) -> Result<TestLab> {
-    let exclusive = ONE_AT_A_TIME.lock().await;
-    let mut lab = up(plan).await?;
-    lab._exclusive = Some(exclusive);
-    Ok(lab)
-}
-
-async fn up(plan: Plan) -> Result<TestLab> {
     let guard = Guard::of(&plan.dir)?;
     match Lab::up(&plan).await {
-        Ok(lab) => Ok(TestLab { lab, _guard: guard, _exclusive: None }),
+        Ok(lab) => Ok(TestLab { lab, _guard: guard }),
         Err(error) => {
             if let Ok(lab) = Lab::open(&plan.dir) {
                 lab.down().context("cleaning up after a lab that did not come up")?;
@@ -171,16 +151,9 @@ async fn up(plan: Plan) -> Result<TestLab> {
     }
 }
 
-/// Reports that a test cannot run here, in the format that scripts/test counts. It writes to stdout
-/// directly, because the test runner captures the print macros.
+/// Reports that a test cannot run here, in the format that scripts/test-summary counts.
 pub fn skipped(test: &str, reason: &str) {
-    // If stdout is closed, there is no other place to report to.
-    let _ = writeln!(std::io::stdout(), "\nSKIPPED: {test}: {reason}");
-}
-
-/// Takes the lock that allows one lab at a time. For tests that create their labs themselves.
-pub async fn exclusive() -> MutexGuard<'static, ()> {
-    ONE_AT_A_TIME.lock().await
+    println!("\nSKIPPED: {test}: {reason}");
 }
 
 /// Removes everything that is left of a lab.
@@ -315,14 +288,4 @@ pub fn in_namespace<T: Send + 'static>(
         what()
     });
     thread.join().map_err(|_| anyhow::anyhow!("the thread in the namespace panicked"))?
-}
-
-/// Whether this is `make test`, which leaves `test` to `make prove`.
-#[must_use]
-pub fn left_to_prove(test: &str) -> bool {
-    let short_run = kit::part(1).is_some();
-    if short_run {
-        skipped(test, "only in `make prove`");
-    }
-    short_run
 }

@@ -1,5 +1,4 @@
 //! Bad input gets a clear error and does not disturb the cluster.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{TestLab, differing_blocks, in_namespace, lab, volume};
 use lab::exec::run;

@@ -1,6 +1,5 @@
 //! Kills `csi-node` after and during each step of a pod's lifecycle. Kubelet's retries must then
 //! succeed.
-#![allow(clippy::unwrap_used)]
 
 use anyhow::Result;
 use e2e::{TIMEOUT, TestLab, lab};

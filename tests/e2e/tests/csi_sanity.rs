@@ -1,13 +1,11 @@
 //! Runs csi-sanity, the CSI conformance suite, against a lab's plugins: once with mounted and once
 //! with raw block volumes. Every skipped spec is listed here with its reason.
-#![allow(clippy::unwrap_used)]
 
 use anyhow::{Context as _, Result, ensure};
 use e2e::lab;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -43,9 +41,7 @@ fn program() -> Option<PathBuf> {
     }
     let reason = String::from_utf8_lossy(&output.stderr);
     let reason = reason.trim().lines().last().unwrap_or_default();
-    // Bypass the test runner, which captures the output of a passing test.
-    let mut seen = std::io::stderr();
-    writeln!(seen, "\nSKIPPED: csi_sanity: {reason}").unwrap();
+    e2e::skipped("csi_sanity", reason);
     None
 }
 

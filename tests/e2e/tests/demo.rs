@@ -1,14 +1,12 @@
 //! The demo: PostgreSQL on a volume with two replicas survives the failure of its node.
-#![allow(clippy::unwrap_used)]
 
-use e2e::{exclusive, unused_dir};
+use e2e::unused_dir;
 use lab::demo::{self, Options};
 use lab::{Guard, Lab, Plan};
 use std::path::Path;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn postgres_outlives_its_node() {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     let _guard = Guard::of(&dir).unwrap();
     let out = Path::new(env!("CARGO_TARGET_TMPDIR")).join("demo");

@@ -1,6 +1,5 @@
 //! A volume is detached although a process on its node still holds it, and the next node can attach
 //! it at once.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{TIMEOUT, TestLab, lab};
 use lab::kubelet::{Claim, Kubelet};

@@ -1,6 +1,5 @@
 //! fio writes and verifies blocks on a filesystem through three faults: the local daemon is killed,
 //! the other replica's daemon is killed, and that replica's node is partitioned.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{TIMEOUT, differing_blocks, in_sync, lab};
 use lab::Lab;

@@ -1,5 +1,4 @@
 //! A node whose metadata disk is full, and whose reserve is used up.
-#![allow(clippy::unwrap_used)]
 
 use client::api::{CreateVolumeRequest, NodeState};
 use e2e::{TestLab, eventually, lab};

@@ -1,6 +1,5 @@
 //! Overcommitted pools: applications get ENOSPC from the filesystem in time, and writes that reach
 //! a full pool wait.
-#![allow(clippy::unwrap_used)]
 
 use client::api::Attachment;
 use e2e::{TIMEOUT, TestLab, eventually, lab_with_pools, volume};

@@ -1,5 +1,4 @@
 //! SIGKILL of daemons at bad moments.
-#![allow(clippy::unwrap_used)]
 
 use client::api::CreateVolumeRequest;
 use e2e::{Stamped, Stamper, differing_blocks, eventually, in_sync, lab, volume};

@@ -1,13 +1,12 @@
 //! Tests of `holdfast-lab`: labs are isolated from each other, and teardown leaves nothing behind
 //! however the command ended.
-#![allow(clippy::unwrap_used)]
 
-use e2e::{TIMEOUT, additional_lab, exclusive, tear_down, unused_dir};
+use e2e::{TIMEOUT, lab, tear_down, unused_dir};
 use lab::exec::run;
 use lab::layout::{Layout, number_of_namespace};
 use lab::process::{ProcessId, kill_all, wait_until};
 use lab::state::{Registry, State, lock, namespaces};
-use lab::{daemons, pool};
+use lab::{Lab, daemons, pool};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use std::fs;
@@ -59,9 +58,8 @@ fn layout_of(dir: &Path) -> Option<Layout> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_labs_side_by_side_do_not_disturb_each_other() {
-    let _exclusive = exclusive().await;
-    let one = additional_lab(1).await.unwrap();
-    let two = additional_lab(1).await.unwrap();
+    let one = lab(1).await.unwrap();
+    let two = lab(1).await.unwrap();
     assert_ne!(one.layout.number, two.layout.number);
     assert_ne!(one.cluster, two.cluster);
     one.cut(1).unwrap();
@@ -86,7 +84,6 @@ async fn two_labs_side_by_side_do_not_disturb_each_other() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manual_session_works_and_down_leaves_nothing() {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     let program = holdfast_lab();
     let program = program.to_str().unwrap();
@@ -105,7 +102,7 @@ async fn manual_session_works_and_down_leaves_nothing() {
     assert!(lab(&["status"]).unwrap().contains("replicator down"));
     lab(&["start", "2"]).unwrap();
 
-    let cluster = lab::Lab::open(&dir).unwrap();
+    let cluster = Lab::open(&dir).unwrap();
     assert!(lab(&["env"]).unwrap().contains(&cluster.endpoints()));
     let holdfast = |args: &[&str]| e2e::holdfast(&cluster, args);
     holdfast(&["volume", "create", "by-hand", "--size", "64MiB", "--repl", "2"]).unwrap();
@@ -133,9 +130,49 @@ async fn manual_session_works_and_down_leaves_nothing() {
     lab(&["down"]).unwrap();
 }
 
+/// Runs `holdfast` in a new network namespace whose default route leads to its own loopback.
+/// Returns the output, and how many TCP connections the command tried to open.
+fn holdfast_outside(lab: &Lab, endpoints: &str, arguments: &str) -> (String, u64) {
+    let program = lab.programs.join(daemons::HOLDFAST);
+    let script = format!(
+        "set -e; ip link set lo up; ip route add local default dev lo
+         {} --endpoints {endpoints} --timeout 2 {arguments} 2>&1 || true
+         grep '^Tcp: [0-9]' /proc/net/snmp",
+        program.display()
+    );
+    let output = run("unshare", &["--net", "sh", "-c", &script]).unwrap();
+    // ActiveOpens is the fifth of the counters.
+    let connections = output.lines().last().unwrap().split(' ').nth(5).unwrap().parse().unwrap();
+    (output, connections)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cli_dials_no_address_of_a_lab_from_outside() {
+    let lab = lab(3).await.unwrap();
+    let address = lab.layout.control_address(1).to_string();
+    let (output, connections) = holdfast_outside(&lab, &address, "volume list");
+    assert!(connections > 0, "an address that the user names is dialled and counted: {output}");
+
+    // A follower redirects to the leader, and `status` asks every node.
+    let mut outputs = String::new();
+    for node in 1..=3 {
+        let socket = format!("unix://{}", lab.layout.control_socket(node).display());
+        for command in ["volume list", "status"] {
+            let (output, connections) = holdfast_outside(&lab, &socket, command);
+            assert_eq!(connections, 0, "{command} on node {node}: {output}");
+            outputs += &output;
+        }
+    }
+    assert!(outputs.contains("its address is in another network namespace"), "{outputs}");
+
+    // A node whose socket is silent must not be tried at its address instead.
+    lab.signal(1, daemons::REPLICATOR, Signal::SIGSTOP, None).unwrap();
+    let (output, connections) = holdfast_outside(&lab, &lab.endpoints(), "status");
+    assert_eq!(connections, 0, "{output}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn down_cleans_up_after_up_was_killed_at_any_point() {
-    let _exclusive = exclusive().await;
     for pause in [0, 40, 120, 300, 700] {
         let dir = unused_dir();
         let mut up = quiet("up", &dir).spawn().unwrap();
@@ -165,7 +202,6 @@ fn is_being_attached(file: &Path) -> bool {
 /// a busy disk it takes long.
 #[tokio::test(flavor = "multi_thread")]
 async fn down_removes_loop_device_that_a_killed_up_was_attaching() {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     fs::create_dir(&dir).unwrap();
     let held = lock(&dir).unwrap();
@@ -192,7 +228,6 @@ fn has_daemons(dir: &Path) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lab_of_a_killed_demo_is_torn_down() {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     let out = dir.with_extension("out");
     let mut demo = quiet("demo", &dir)
@@ -214,7 +249,6 @@ async fn lab_of_a_killed_demo_is_torn_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_interrupted_up_cleans_up_after_itself() {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     let mut up = quiet("up", &dir).spawn().unwrap();
     assert!(wait_until(TIMEOUT, || has_daemons(&dir)));

@@ -1,6 +1,5 @@
 //! Checks metrics, alerts and dashboard queries with a real Prometheus, under load and while nodes
 //! hang.
-#![allow(clippy::unwrap_used)]
 
 use anyhow::{Context as _, Result, ensure};
 use client::api::CreateVolumeRequest;

@@ -1,5 +1,4 @@
 //! Third-party NBD clients against the NBD socket of a volume with two replicas.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{differing_blocks, lab, volume};
 use lab::exec::run;

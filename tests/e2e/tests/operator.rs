@@ -1,5 +1,4 @@
 //! The operator commands of `holdfast`: status, why, support, drain and bench.
-#![allow(clippy::unwrap_used)]
 
 use client::api::{ClusterView, CreateVolumeRequest, Notice};
 use e2e::{Stamped, Stamper, eventually};

@@ -2,11 +2,10 @@
 //! machine:
 //!
 //! ```text
-//! HOLDFAST_ROUNDS=8 cargo test --profile lab -p e2e --test overhead -- --nocapture --test-threads=1
+//! HOLDFAST_ROUNDS=8 make one TEST=overhead::
 //! ```
-#![allow(clippy::unwrap_used)]
 
-use e2e::{TIMEOUT, TestLab, additional_lab, lab, lab_with_certificates, skipped, volume};
+use e2e::{TIMEOUT, TestLab, lab, lab_with_certificates, skipped, volume};
 use lab::exec::run_async;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
@@ -131,8 +130,7 @@ async fn in_turns<T>(rounds: u32, all: &[T], rate: impl AsyncFn(&T) -> f64) -> V
 #[tokio::test(flavor = "multi_thread")]
 async fn tls_and_encrypted_volumes_against_plain_text() {
     let Some(rounds) = rounds("tls_and_encrypted_volumes_against_plain_text") else { return };
-    let mut labs =
-        vec![lab_with_certificates(false).await.unwrap(), additional_lab(3).await.unwrap()];
+    let mut labs = vec![lab_with_certificates(false).await.unwrap(), lab(3).await.unwrap()];
     let mut devices = Vec::new();
     for lab in &labs {
         let raw = volume(lab, "raw", 128 << 20).await.unwrap().volume_id;
@@ -144,7 +142,7 @@ async fn tls_and_encrypted_volumes_against_plain_text() {
     let turns = in_turns(rounds, &devices, async |device| writes(device).await).await;
     conclude("4 KiB writes, TLS / plain text", turns.iter().map(|rates| rates[1] / rates[0]));
 
-    labs.push(additional_lab(3).await.unwrap());
+    labs.push(lab(3).await.unwrap());
     let mut servers = Vec::new();
     for (lab, encrypted) in labs.iter().zip(["false", "false", "true"]) {
         servers.push(database(lab, &mounted(lab, ("encrypted", encrypted)).await).await);

@@ -1,6 +1,5 @@
 //! Power loss with a real kernel. Node 2 runs under user-mode Linux, so killing it loses its
 //! processes, page cache and boot id.
-#![allow(clippy::unwrap_used)]
 
 use client::Client;
 use e2e::{
@@ -100,6 +99,7 @@ async fn verify(lab: &TestLab, engine: &Client, id: &str, stamped: &Stamped, dev
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn writes_continue_when_a_replica_loses_power_and_it_is_resynced() {
     let name = "writes_continue_when_a_replica_loses_power_and_it_is_resynced";
     let Some(lab) = lab_or_skip(name).await else { return };
@@ -131,6 +131,7 @@ async fn writes_continue_when_a_replica_loses_power_and_it_is_resynced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn replica_that_reboots_unnoticed_is_dropped_and_resynced() {
     let name = "replica_that_reboots_unnoticed_is_dropped_and_resynced";
     let Some(lab) = lab_or_skip(name).await else { return };
@@ -173,6 +174,7 @@ async fn replica_that_reboots_unnoticed_is_dropped_and_resynced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn replica_with_same_boot_is_the_source_when_the_other_lost_power() {
     let name = "replica_with_same_boot_is_the_source_when_the_other_lost_power";
     let Some(lab) = lab_or_skip(name).await else { return };

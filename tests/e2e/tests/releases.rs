@@ -1,5 +1,4 @@
 //! Two releases side by side, and the data that earlier ones have left (R33).
-#![allow(clippy::unwrap_used)]
 
 use client::api::EventKind;
 use e2e::{TIMEOUT, TestLab, differing_blocks, eventually, holdfast, in_sync};

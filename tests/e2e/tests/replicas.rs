@@ -1,6 +1,5 @@
 //! Adding, removing and moving replicas, and I/O limits. A new replica is in sync before an old one
 //! is removed.
-#![allow(clippy::unwrap_used)]
 
 use client::Client;
 use client::api::{ModifyVolumeRequest, MoveReplicaRequest, ReplicaStatus, Volume};

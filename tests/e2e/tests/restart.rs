@@ -1,6 +1,5 @@
 //! R14: a kernel device survives restarts and upgrades of its daemon, unless it has failed or was
 //! fenced.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{Stamped, Stamper, TIMEOUT, TestLab, differing_blocks, eventually, in_sync, lab, volume};
 use lab::daemons::{FD_STORE, REPLICATOR};

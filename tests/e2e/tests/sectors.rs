@@ -1,6 +1,5 @@
 //! 512-byte sectors: filesystem images that use them can be imported and mounted, and concurrent
 //! writes to neighbouring sectors of one block all survive.
-#![allow(clippy::unwrap_used)]
 
 use e2e::{Stamper, TIMEOUT, differing_blocks, eventually, in_sync, lab, volume};
 use lab::exec::run;

@@ -1,5 +1,4 @@
 //! Snapshots of a database under load are crash-consistent on every replica (R26).
-#![allow(clippy::unwrap_used)]
 
 use client::api::NodeState;
 use e2e::{TIMEOUT, TestLab, eventually, in_sync, lab};

@@ -1,13 +1,11 @@
 //! Short soak tests: PostgreSQL under injected faults.
-#![allow(clippy::unwrap_used)]
 
-use e2e::{exclusive, print_log_tails, unused_dir};
+use e2e::{print_log_tails, unused_dir};
 use lab::soak::{self, FAULTS, Fault, FaultKind, Options, Summary};
 use lab::{Guard, Lab, Plan};
 
 /// Runs a soak of `rounds` rounds and checks that no row is lost.
 async fn soak(faults: Vec<Fault>, rounds: u32, seed: u64) -> Summary {
-    let _exclusive = exclusive().await;
     let dir = unused_dir();
     let _guard = Guard::of(&dir).unwrap();
     let options = Options { plan: Plan::new(dir.clone(), 3), rounds, seed, faults };
@@ -51,10 +49,8 @@ async fn no_acknowledged_row_is_lost_when_a_pool_runs_full() {
 /// The soak fails if one of these faults restarts PostgreSQL. It runs on XFS, with the Raft logs on
 /// the pools' disks.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn postgres_keeps_running_through_pauses() {
-    if e2e::left_to_prove("postgres_keeps_running_through_pauses") {
-        return;
-    }
     let pauses: Vec<Fault> = FAULTS.iter().copied().filter(Fault::is_pause).collect();
     let rounds = pauses.len() as u32;
     soak(pauses, rounds, 3).await;

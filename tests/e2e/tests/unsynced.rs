@@ -1,7 +1,6 @@
 //! Some common applications do not sync every file that they need for a restart. These tests
 //! partition their node shortly after their first start, and expect them to serve on another node.
 //! That depends on csi-node's periodic syncs: with `HOLDFAST_SYNC_SECONDS=0` the tests fail.
-#![allow(clippy::unwrap_used)]
 
 use anyhow::Result;
 use e2e::{TIMEOUT, TestLab, eventually, lab, skipped};
@@ -117,12 +116,14 @@ async fn csi_node_and_replicator_exit_together_during_a_sync() {
     kubelet.unmount(1, &volume, TIMEOUT).await.unwrap();
 }
 
-/// Gets Consul with `scripts/consul`. Reports a skip and returns `None` if that fails.
+/// Gets Consul with `scripts/tools`. Reports a skip and returns `None` if that fails.
 fn program() -> Option<PathBuf> {
-    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/consul");
-    let output = Command::new(script).output().unwrap();
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/tools");
+    let output = Command::new(script).arg("consul").output().unwrap();
     if output.status.success() {
-        return Some(PathBuf::from(String::from_utf8(output.stdout).unwrap().trim()));
+        return Some(
+            PathBuf::from(String::from_utf8(output.stdout).unwrap().trim()).join("consul"),
+        );
     }
     let reason = String::from_utf8_lossy(&output.stderr);
     skipped("unsynced (Consul)", reason.trim().lines().last().unwrap_or_default());

@@ -1,5 +1,4 @@
 //! PostgreSQL sees a pause but no error when the daemon of its volume is upgraded or killed (R14).
-#![allow(clippy::unwrap_used)]
 
 use e2e::{TIMEOUT, differing_blocks, in_sync, lab, unused_dir};
 use lab::clock::seconds_between;

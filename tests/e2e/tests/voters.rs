@@ -1,6 +1,5 @@
 //! A node that is down for a long time is demoted to a learner, so that it does not count towards
 //! the quorum. It becomes a voter again when it returns.
-#![allow(clippy::unwrap_used)]
 
 use client::Client;
 use e2e::{eventually, lab_with_replacement, volume};

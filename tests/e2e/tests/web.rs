@@ -1,5 +1,4 @@
 //! The web UI in a real browser: browser/scenario.js has the steps.
-#![allow(clippy::unwrap_used)]
 
 use tokio::process::Command;
 

@@ -11,8 +11,9 @@ use kit::Rng;
 
 use crate::{HANG_TIMEOUT, Target, base, check, failure_report, kept, mutate, number, run_input};
 
-/// Mutated inputs per decoder in `make test`.
+/// Mutated inputs per decoder in `make prove`. `make test` runs only the first of [`PARTS`] parts.
 pub const INPUTS: u64 = 1_000_000;
+const PARTS: u64 = 4;
 
 /// Generates the inputs.
 struct Source<'a> {
@@ -66,7 +67,8 @@ pub fn run(target: &Target<'_>) {
     let (name, seed) = (target.name, number("FUZZ_SEED", 1));
     let corpus = [target.corpus.clone(), kept::read(name)].concat();
     let source = Source { target, seed, corpus };
-    let inputs = source.unaltered() + number("FUZZ_INPUTS", kit::share(INPUTS));
+    let mutated = if kit::part(PARTS).is_some() { kit::share(INPUTS / PARTS) } else { INPUTS };
+    let inputs = source.unaltered() + number("FUZZ_INPUTS", mutated);
     let base = base();
     let (at, over) = (AtomicU64::new(0), AtomicBool::new(false));
     let (mut derived, mut accepted) = (0, 0);

@@ -1,5 +1,4 @@
 //! Fuzzes CSI requests: protobuf decoding and the validation of their fields.
-#![allow(clippy::unwrap_used)]
 
 use csi_common::{FsType, capability, path, volume_id, volume_size};
 use fuzz::{Target, no_repair, run};

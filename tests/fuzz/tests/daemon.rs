@@ -1,5 +1,4 @@
 //! Fuzzes the files that the daemon reads: the Raft log and the configuration.
-#![allow(clippy::unwrap_used)]
 
 use crash::files::{FileLie, Files, MemoryDirectory, Moment};
 use fuzz::{Target, no_repair, run};

@@ -1,5 +1,4 @@
 //! Fuzzes the frames between engine and replica, with the stream split at arbitrary points.
-#![allow(clippy::unwrap_used)]
 
 use fuzz::{Target, run};
 use kit::Rng;

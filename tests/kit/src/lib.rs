@@ -12,8 +12,8 @@ pub use rng::Rng;
 
 /// Which of its `parts` a long-running test should run, counted from 0. `None` means all of them.
 ///
-/// The value comes from `HOLDFAST_PART`. `make test` always sets it to 0, so it runs one fixed
-/// subset. Only `make prove` runs the other parts.
+/// The value comes from `HOLDFAST_PART`. `make test` and `make test-cluster` set it to 0, so they
+/// run one fixed subset. Only `make prove` runs the other parts.
 ///
 /// # Panics
 /// If `HOLDFAST_PART` is not a number.

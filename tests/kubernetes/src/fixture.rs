@@ -3,9 +3,9 @@
 use crate::KUBECTL_TIMEOUT;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
+use std::fs::File;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The PostgreSQL image, unless `HOLDFAST_E2E_POSTGRES` names another.
@@ -88,8 +88,10 @@ impl Fixture {
     /// result is dropped.
     #[must_use]
     pub fn cordons(&self) -> Cordons<'_> {
-        static LOCK: Mutex<()> = Mutex::new(());
-        let lock = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        // Each scenario is a process of its own, so the lock is on a file that all of them have.
+        let program = std::env::current_exe().expect("the path of this program");
+        let lock = File::open(program).expect("this program is readable");
+        lock.lock().expect("a file can be locked");
         Cordons { cluster: self, nodes: Vec::new(), _lock: lock }
     }
 
@@ -273,7 +275,7 @@ impl Fixture {
 pub struct Cordons<'a> {
     cluster: &'a Fixture,
     nodes: Vec<String>,
-    _lock: MutexGuard<'static, ()>,
+    _lock: File,
 }
 
 impl Cordons<'_> {

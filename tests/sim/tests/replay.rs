@@ -1,5 +1,4 @@
 //! The Raft logs of each release lead to the same state in this build, after every entry (R33).
-#![allow(clippy::unwrap_used)]
 
 use metadata::{
     AppliedStore, Changed, Driver, DriverConfig, HardState, LogBatch, LogContents, LogEntry,

@@ -1,5 +1,4 @@
 //! Runs many seeds of the cluster simulation and expects no violation.
-#![allow(clippy::unwrap_used)]
 
 use sim::clock::SEC;
 use sim::counters::Counter;
@@ -9,7 +8,7 @@ use sim::seeds::run_all;
 /// `make prove` runs all seeds. `make test` always runs share 0 of `PARTS` equal shares
 /// (`HOLDFAST_PART=0`).
 const SEEDS: u64 = 2100;
-const PARTS: u64 = 5;
+const PARTS: u64 = 20;
 /// Minimum totals over all seeds, so that the test cannot get weaker unnoticed. A single share may
 /// fall 10 % short of its fraction.
 const HOURS: f64 = 100.0;

@@ -1,5 +1,4 @@
 //! Documents: links and citations resolve, indexes are complete, and manifests match `examples/`.
-#![allow(clippy::unwrap_used)]
 
 use regex::Regex;
 use std::fs;
@@ -106,8 +105,7 @@ fn manifests_in_documents_are_taken_from_examples() {
 #[test]
 fn every_example_is_used_by_a_test() {
     let mut tests = files(&[".rs"]);
-    tests
-        .retain(|(path, _)| path.starts_with("tests/kubernetes") || path.starts_with("deploy/lab"));
+    tests.retain(|(path, _)| path.starts_with("tests/kubernetes") || path.starts_with("lab"));
     let mut violations = Vec::new();
     for (path, _) in files(&[".yaml"]).iter().filter(|(path, _)| path.starts_with("examples")) {
         let name = path.file_name().unwrap().to_str().unwrap();

@@ -1,5 +1,4 @@
 //! No stored or transmitted type changes without a new cluster version (docs/formats.md).
-#![allow(clippy::unwrap_used)]
 
 use quote::ToTokens;
 use regex::Regex;

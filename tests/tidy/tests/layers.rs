@@ -1,5 +1,4 @@
 //! Dependencies point downwards only (ARCHITECTURE.md, "The crates"), as `cargo metadata` sees them.
-#![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,24 +55,24 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("csi-common", &["types", "client", "proto"]),
     ("csi-node", &["types", "hostio", "client", "proto", "csi-common"]),
     ("listener", &[]),
-    ("k8s", &["client", "csi-common"]),
+    ("k8s", &["client", "proto", "csi-common"]),
     ("ca", &["types", "credentials"]),
     ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
-    ("backups", &["types", "client", "csi-common", "health", "k8s", "ca"]),
+    ("backup-controller", &["types", "client", "csi-common", "health", "k8s", "ca"]),
     ("webhook", &["client", "k8s", "listener", "types"]),
     ("metrics", &["client", "credentials", "health", "listener"]),
     ("web", &["client", "health", "listener"]),
+    ("csi-controller", &["types", "client", "proto", "csi-common"]),
     (
-        "csi-controller",
+        "controller",
         &[
-            "types",
             "client",
             "proto",
             "csi-common",
             "k8s",
             "ca",
             "failover",
-            "backups",
+            "backup-controller",
             "webhook",
             "metrics",
             "web",
@@ -95,6 +94,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("kubernetes", &[]),
     ("bench", &["types", "hostio", "frontend", "client", "lab"]),
     ("scale", &["types", "hostio", "metadata", "policy", "client", "lab", "k8s", "failover"]),
+    ("test-features", &["csi-common"]),
     ("tidy", &[]),
     ("find-protoc", &[]),
 ];
@@ -174,19 +174,54 @@ fn state_machines_have_no_means_of_io() {
     }
 }
 
+/// The output of `cargo tree`, one package in each line.
+fn cargo_tree(options: &[&str]) -> String {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--locked", "--prefix=none"])
+        .args(options)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Otherwise `make test` would compile a dependency again, and every crate above it.
+#[test]
+fn tests_add_no_feature_to_a_dependency_of_the_programs() {
+    let builds = |edges: &str| -> BTreeSet<String> {
+        let tree = cargo_tree(&["--workspace", edges, "--format={p} [{f}]"]);
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let for_programs = builds("--edges=normal,build");
+    let for_tests = builds("--edges=normal,build,dev");
+    let mut rebuilt = Vec::new();
+    for build in for_tests.difference(&for_programs) {
+        let (package, _features) = build.split_once('[').unwrap();
+        if for_programs.iter().any(|other| other.starts_with(package)) {
+            rebuilt.push(build);
+        }
+    }
+    assert!(rebuilt.is_empty(), "add the tests' features of these to tests/features: {rebuilt:?}");
+}
+
+#[test]
+fn demo_needs_neither_kubernetes_nor_the_libraries_of_backups() {
+    for package in ["replicator", "csi-node", "csi-controller", "cli", "lab"] {
+        let options = ["--package", package, "--no-default-features", "--edges=normal"];
+        for line in cargo_tree(&options).lines() {
+            let name = line.split(' ').next().unwrap();
+            assert!(!["k8s-openapi", "rustic_core"].contains(&name), "{package} needs {name}");
+        }
+    }
+}
+
 /// Administrators run `holdfast` on their own machines, which may not run Linux.
 #[test]
 fn cli_depends_on_no_linux_only_crate() {
     // nix is portable. The libraries for backups use it.
     const LINUX_ONLY: &[&str] = &["hostio", "lab", "io-uring"];
-    let output = std::process::Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--locked", "--package=cli", "--edges=normal,build"])
-        .args(["--prefix=none", "--format={p}"])
-        .current_dir(env!("CARGO_MANIFEST_DIR"))
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let tree = String::from_utf8(output.stdout).unwrap();
+    let tree = cargo_tree(&["--package=cli", "--edges=normal,build", "--format={p}"]);
     let closure: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
     assert!(closure.contains("credentials"), "indirect dependencies are listed: {closure:?}");
     for name in LINUX_ONLY {

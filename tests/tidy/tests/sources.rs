@@ -1,5 +1,4 @@
 //! Source files: their length, where unsafe code may be, and which calls are banned.
-#![allow(clippy::unwrap_used)]
 
 use std::fs;
 use std::path::PathBuf;

@@ -1,6 +1,5 @@
 //! Structure inside a crate: no import cycles between files, layered folders, and few files that
 //! write the fields of a struct.
-#![allow(clippy::unwrap_used)]
 
 use serde_json::Value;
 use std::path::Path;
@@ -8,9 +7,9 @@ use tidy::{Crate, Imports, root, writers};
 
 /// The sibling modules that a folder may import. A folder without a row may import all of them.
 const FOLDERS: &[(&str, &str)] = &[
-    ("deploy/lab/src/disk", "clock daemons exec layout pool process"),
-    ("deploy/lab/src/ledger", "journal"),
-    ("deploy/lab/src/machine", "down exec layout"),
+    ("lab/src/disk", "clock daemons exec layout pool process"),
+    ("lab/src/ledger", "journal"),
+    ("lab/src/machine", "down exec layout"),
     ("replicator/data/src/net", "command context grants owner"),
     ("replicator/data/src/volumes", "command context link meter net"),
     ("replicator/engine/src/core", "api"),

@@ -1,6 +1,5 @@
 //! Vocabulary: retired words stay out of messages, documents, comments and identifiers, and users
 //! never see a rule number. docs/glossary.md defines the terms to use.
-#![allow(clippy::unwrap_used)]
 
 use proc_macro2::{TokenStream, TokenTree};
 use regex::Regex;

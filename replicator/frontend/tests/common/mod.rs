@@ -1,5 +1,4 @@
 //! A block device in memory and a thread that serves front-ends of it, as the data thread does.
-#![allow(dead_code, clippy::unwrap_used)]
 
 use frontend::{BlockDevice, Frontend, Fuse, Status, owner_of};
 use hostio::loopdev::LoopDevice;

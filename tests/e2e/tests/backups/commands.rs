@@ -1,6 +1,6 @@
 //! The commands of docs/backup.md on each kind of target, and what they refuse.
 
-use crate::support::{MIB, S3, Site};
+use super::support::{MIB, S3, Site};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, RestoreBegin};
 use client::credentials::{Credentials, Registrar, Subject, enrolment};
@@ -97,7 +97,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
              holdfast volume detach db; holdfast volume delete db");
     assert_eq!(site.sh("holdfast --json snapshot list"), "[]", "the base goes with its volume");
 
-    let other = e2e::additional_lab(2).await.unwrap();
+    let other = e2e::lab(2).await.unwrap();
     let client = other.client(1).unwrap();
     e2e::eventually("it is finalized", async || Ok(client.get_cluster().await?.version > 1))
         .await

@@ -1,7 +1,7 @@
 //! Backups, restores and pruning under `kill -9`, and with a target that is away or full.
 //! `HOLDFAST_ROUNDS` sets the number of rounds.
 
-use crate::support::{S3, Site};
+use super::support::{S3, Site};
 use core::time::Duration;
 use std::collections::BTreeMap;
 

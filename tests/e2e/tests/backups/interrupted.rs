@@ -1,6 +1,6 @@
 //! A backup or restore continues after its mover or the leader was killed.
 
-use crate::support::{MIB, Site};
+use super::support::{MIB, Site};
 use e2e::eventually;
 
 /// Limits the data of the mover in the hub, so that the test can interrupt it.
@@ -14,7 +14,7 @@ async fn transfers_continue_where_they_stopped() {
     let mut site = Site::new(160).await;
     site.write(0, 160);
     site.sh("holdfast volume detach db; s3-server minio minio");
-    site.target = crate::support::S3;
+    site.target = super::support::S3;
     let (expected, client) = (site.checksum("db"), site.lab.client(1).unwrap());
 
     throttle(&site, true);

@@ -20,8 +20,8 @@ pub struct Site {
 impl Site {
     /// `db` is attached to node 1.
     pub async fn new(size_mib: u64) -> Self {
-        let tools =
-            lab::exec::run(&format!("{SCRIPTS}/backup-tools"), &[""; 0]).unwrap().trim().to_owned();
+        let tools = lab::exec::run(&format!("{SCRIPTS}/tools"), &["restic", "weed", "minio"]);
+        let tools = tools.unwrap().trim().to_owned();
         let lab = e2e::lab(3).await.unwrap();
         let volume = e2e::volume(&lab, "db", size_mib * MIB).await.unwrap();
         let device =

@@ -1,7 +1,7 @@
 //! Counts the instructions per I/O through each kind of kernel device, in the caller, the kernel
 //! and a daemon with one replica in memory.
 
-use crate::qemu::on_kernel;
+use super::qemu::on_kernel;
 use client::Client;
 use client::api::CreateVolumeRequest;
 use e2e::eventually;
@@ -81,6 +81,7 @@ async fn compare() {
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn ublk_takes_fewer_instructions_than_nbd() {
     on_kernel("trixie", compare()).await;
 }

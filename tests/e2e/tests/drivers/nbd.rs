@@ -174,6 +174,7 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
 
 /// With several connections the kernel waits longer before it resends unanswered requests.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() {
     let name = "several_connections_lose_nothing_in_a_restart_and_the_device_expands";
     let Some(lab) = lab_or_skip(name).await else { return };
@@ -218,6 +219,7 @@ async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() 
 
 /// R4: the kernel has failed requests, and a new socket would hide that.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
     let name = "a_device_that_waited_too_long_for_a_daemon_is_not_served_again";
     let Some(lab) = lab_or_skip(name).await else { return };
@@ -251,6 +253,7 @@ async fn a_device_that_waited_too_long_for_a_daemon_is_not_served_again() {
 
 /// R14: the kernel keeps the device, and the fd store keeps its key.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
     let name = "an_encrypted_device_is_served_again_with_its_key_and_never_without";
     let Some(lab) = lab_or_skip(name).await else { return };

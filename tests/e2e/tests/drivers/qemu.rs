@@ -29,9 +29,6 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
         return work.await;
     }
     let test = std::thread::current().name().unwrap().to_owned();
-    if kit::part(1).is_some() {
-        return skipped(&test, "emulation takes minutes: `make prove` runs it");
-    }
     let there = |program: &&str| Path::new(program).exists();
     let Some(virtiofsd) = VIRTIOFSD.into_iter().find(there).filter(|_| there(&QEMU)) else {
         return skipped(&test, "it needs qemu-system-x86 and virtiofsd");
@@ -41,7 +38,6 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
         Ok(directory) => directory.trim().to_owned(),
         Err(error) => return skipped(&test, &error.to_string()),
     };
-    let _exclusive = e2e::exclusive().await;
     let directory = unused_dir();
     std::fs::create_dir(&directory).unwrap();
     let command = |program, arguments: &str| {
@@ -62,7 +58,7 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
         .unwrap();
     eventually("virtiofsd listens", async || Ok(socket.exists())).await.unwrap();
     let boot = format!(
-        "{BOOT} {INSIDE}=1 init=/bin/sh -- {package}/tests/drivers/init.sh {kernel} {} --exact {test} --nocapture --color=never",
+        "{BOOT} {INSIDE}=1 init=/bin/sh -- {package}/tests/drivers/init.sh {kernel} {} --exact {test} --include-ignored --nocapture --color=never",
         std::env::current_exe().unwrap().display()
     );
     let mut machine = command(QEMU, MACHINE);
@@ -71,7 +67,6 @@ pub async fn on_kernel(suite: &str, work: impl Future<Output = ()>) {
     let console = std::fs::read(directory.join("console")).unwrap_or_default();
     std::fs::remove_dir_all(&directory).unwrap();
     let console = String::from_utf8_lossy(&console);
-    // Prefix the lines, because scripts/test counts result lines.
-    console.lines().for_each(|line| println!("| {line}"));
+    println!("{console}");
     assert!(console.contains("test result: ok. 1 passed"), "it failed in the machine: {ended:?}");
 }

@@ -1,7 +1,7 @@
 //! The lifecycle of ublk devices in a lab of two nodes. All cases share one boot, because booting
 //! takes most of the time.
 
-use crate::qemu::on_kernel;
+use super::qemu::on_kernel;
 use client::Client;
 use client::api::Attachment;
 use e2e::{Stamper, TIMEOUT, differing_blocks, eventually};
@@ -298,11 +298,13 @@ async fn lifecycle() {
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn ublk_lifecycle_on_the_kernel_of_debian_13() {
     on_kernel("trixie", lifecycle()).await;
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn ublk_lifecycle_on_the_newest_kernel() {
     on_kernel("trixie-backports", lifecycle()).await;
 }

@@ -2,12 +2,12 @@
 //! hand on an idle machine:
 //!
 //! ```text
-//! HOLDFAST_SECONDS=10 cargo test --profile lab -p e2e --test flow benchmark -- --nocapture
+//! HOLDFAST_SECONDS=10 make one TEST=flow::benchmark
 //! ```
 //!
 //! `HOLDFAST_ROWS` selects rows by comma-separated parts of their names.
 
-use crate::load::{Attached, Load, MIB, Work, attach, set_links};
+use super::load::{Attached, Load, MIB, Work, attach, set_links};
 use client::api::ModifyVolumeRequest;
 use e2e::{eventually, lab, lab_with, plan, skipped};
 use lab::disk::Profile;

@@ -1,6 +1,6 @@
 //! Counts what new volumes and rebuilds cost with real daemons.
 
-use crate::load::{MIB, attach, open_direct};
+use super::load::{MIB, attach, open_direct};
 use client::api::ModifyVolumeRequest;
 use e2e::{eventually, lab_with, plan};
 use lab::Plan;

@@ -1,6 +1,6 @@
-//! An overloaded cluster is only slow. `make test` runs these with fewer volumes and bytes.
+//! An overloaded cluster is only slow. `make test-cluster` runs these with fewer volumes and bytes.
 
-use crate::load::{Attached, Load, MIB, Work, attach, set_links};
+use super::load::{Attached, Load, MIB, Work, attach, set_links};
 use client::api::{Event, EventKind};
 use e2e::{differing_blocks, lab, lab_with, plan};
 use lab::daemons::REPLICATOR;

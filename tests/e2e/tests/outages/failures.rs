@@ -1,8 +1,8 @@
 //! What ends the wait of an I/O: its timeout, a fence, an unstage, a kill, or the daemon's exit.
 
-use crate::support::Outage::{DisksStall, SwitchOff};
-use crate::support::{Mounted, cluster, outcome};
-use e2e::{TIMEOUT, eventually, left_to_prove};
+use super::support::Outage::{DisksStall, SwitchOff};
+use super::support::{Mounted, cluster, outcome};
+use e2e::{TIMEOUT, eventually};
 use lab::Lab;
 use lab::daemons::{CSI_NODE, REPLICATOR};
 use nix::sys::signal::Signal;
@@ -20,10 +20,8 @@ async fn is_paused(lab: &Lab, mounted: &Mounted) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn io_fails_after_the_timeout_of_its_storage_class() {
-    if left_to_prove("io_fails_after_the_timeout_of_its_storage_class") {
-        return;
-    }
     let lab = cluster(true).await;
     let limited = Mounted::on(&lab, 1, &[("io_timeout_seconds", "10")]).await;
     let default = Mounted::on(&lab, 2, &[]).await;
@@ -42,10 +40,8 @@ async fn io_fails_after_the_timeout_of_its_storage_class() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn io_fails_when_its_node_learns_of_the_fence() {
-    if left_to_prove("io_fails_when_its_node_learns_of_the_fence") {
-        return;
-    }
     let lab = cluster(false).await;
     let mounted = Mounted::on(&lab, 1, &[]).await;
     lab.cut(1).unwrap();
@@ -58,10 +54,8 @@ async fn io_fails_when_its_node_learns_of_the_fence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn unstage_ends_the_wait() {
-    if left_to_prove("unstage_ends_the_wait") {
-        return;
-    }
     let lab = cluster(true).await;
     let mounted = Mounted::on(&lab, 1, &[]).await;
     for outage in [SwitchOff, DisksStall] {
@@ -82,10 +76,8 @@ async fn unstage_ends_the_wait() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn the_daemons_exit_while_io_waits() {
-    if left_to_prove("the_daemons_exit_while_io_waits") {
-        return;
-    }
     let lab = cluster(false).await;
     let mounted = Mounted::on(&lab, 1, &[]).await;
     SwitchOff.begin(&lab);
@@ -107,10 +99,8 @@ async fn the_daemons_exit_while_io_waits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_killed_container_exits_while_io_waits() {
-    if left_to_prove("a_killed_container_exits_while_io_waits") {
-        return;
-    }
     let lab = cluster(false).await;
     let mounted = Mounted::on(&lab, 1, &[]).await;
     // The lab removes this control group, in the hierarchies of cgroup v1 and v2.

@@ -1,9 +1,9 @@
 //! Outages that applications see only as a pause.
 
-use crate::support::Outage::{self, DisksStall, SwitchOff, SwitchReboots, SwitchSilent};
-use crate::support::{Busy, Mounted, cluster, is_marked_down, outcome, state};
+use super::support::Outage::{self, DisksStall, SwitchOff, SwitchReboots, SwitchSilent};
+use super::support::{Busy, Mounted, cluster, is_marked_down, outcome, state};
 use client::api::EventKind;
-use e2e::{differing_blocks, left_to_prove};
+use e2e::differing_blocks;
 use futures::future::join_all;
 use lab::Lab;
 use lab::disk::Mode;
@@ -49,26 +49,23 @@ async fn an_outage_of_the_switch_or_of_all_disks_is_a_pause() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn short_outages_drop_no_replica() {
-    if !left_to_prove("short_outages_drop_no_replica") {
-        let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
-        let outages: Vec<_> = switch.chain([(DisksStall, 6), (DisksStall, 7)]).collect();
-        nothing_changes(true, &outages).await;
-    }
+    let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
+    let outages: Vec<_> = switch.chain([(DisksStall, 6), (DisksStall, 7)]).collect();
+    nothing_changes(true, &outages).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_port_that_comes_up_late_is_waited_for() {
-    if !left_to_prove("a_port_that_comes_up_late_is_waited_for") {
-        nothing_changes(false, &[1, 2, 3].map(|late| (SwitchReboots { late }, 15))).await;
-    }
+    nothing_changes(false, &[1, 2, 3].map(|late| (SwitchReboots { late }, 15))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn long_outages_are_a_pause() {
-    if !left_to_prove("long_outages_are_a_pause") {
-        nothing_changes(true, &[(SwitchSilent, 15), (SwitchOff, 60), (DisksStall, 70)]).await;
-    }
+    nothing_changes(true, &[(SwitchSilent, 15), (SwitchOff, 60), (DisksStall, 70)]).await;
 }
 
 /// Stalls the disk with the pool and the Raft log of the pod's node, until I/O has continued.
@@ -100,10 +97,9 @@ async fn io_continues_while_the_leaders_only_disk_stalls() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn io_continues_while_a_followers_only_disk_stalls() {
-    if !left_to_prove("io_continues_while_a_followers_only_disk_stalls") {
-        the_other_replica_serves(false).await;
-    }
+    the_other_replica_serves(false).await;
 }
 
 /// The only voter keeps its quorum, and marks the other node as down.

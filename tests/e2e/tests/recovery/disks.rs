@@ -1,6 +1,6 @@
 //! Disks that fail briefly, keep failing, run out of space or are replaced (R13).
 
-use crate::support::{SIZE, create, healthy, read, runbook, status_says, use_file, write};
+use super::support::{SIZE, create, healthy, read, runbook, status_says, use_file, write};
 use client::api::{PoolState, ReplicaStatus};
 use e2e::{differing_blocks, eventually, holdfast, lab_with_disks, lab_with_pools};
 use lab::Lab;

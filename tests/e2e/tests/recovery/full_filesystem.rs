@@ -1,6 +1,6 @@
 //! Another program fills the filesystem that holds a node's pool file and Raft log.
 
-use crate::support::{create, healthy, read, runbook, status_says, write};
+use super::support::{create, healthy, read, runbook, status_says, write};
 use client::api::RecordActionRequest;
 use e2e::{eventually, holdfast, in_sync, lab_with_pools};
 use hostio::space::{Filesystem, allocate, disable_copy_on_write, unallocated};

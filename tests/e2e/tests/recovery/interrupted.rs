@@ -1,6 +1,6 @@
 //! Recovery commands that are killed halfway, and repeated.
 
-use crate::support::{create, healthy, read, status_says, use_file, write};
+use super::support::{create, healthy, read, status_says, use_file, write};
 use e2e::{lab_with_pools, restart_replicator};
 use lab::{Lab, daemons};
 use nix::sys::signal::Signal;

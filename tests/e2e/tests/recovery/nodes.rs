@@ -1,6 +1,6 @@
 //! Single nodes that are reinstalled, rolled back, replaced or removed.
 
-use crate::support::{copy, create, healthy, read, runbook, status_says, write};
+use super::support::{copy, create, healthy, read, runbook, status_says, write};
 use client::api::RaftRole;
 use e2e::{differing_blocks, eventually, holdfast, lab};
 use lab::{Lab, daemons};

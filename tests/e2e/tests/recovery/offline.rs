@@ -1,6 +1,6 @@
 //! A pool's disk under the standard tools, and reading it while nothing runs.
 
-use crate::support::{SIZE, create, read, write};
+use super::support::{SIZE, create, read, write};
 use lab::Lab;
 use serde_json::Value;
 use std::fs::{self, File};

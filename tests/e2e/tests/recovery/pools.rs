@@ -1,6 +1,6 @@
 //! Nodes with several pools.
 
-use crate::support::{copy, create, healthy, read, status_says, write};
+use super::support::{copy, create, healthy, read, status_says, write};
 use client::api::{Pool, PoolMode, PoolState};
 use e2e::{TestLab, differing_blocks, eventually, holdfast, lab_with, plan, restart_replicator};
 use lab::disk::{self, Mode};
@@ -200,10 +200,8 @@ async fn a_hung_disk_delays_no_volume_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn all_disks_lose_power_and_then_all_raft_logs_are_lost() {
-    if e2e::left_to_prove("all_disks_lose_power_and_then_all_raft_logs_are_lost") {
-        return;
-    }
     let (lab, volumes) = two_volumes(&[1, 2]).await;
     let added = blank(&lab, "added");
     cli(&lab, &format!("pool add n3 {added} --priority-io low")).unwrap();
@@ -240,10 +238,8 @@ async fn all_disks_lose_power_and_then_all_raft_logs_are_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn disks_change_names_are_cloned_and_are_replaced() {
-    if e2e::left_to_prove("disks_change_names_are_cloned_and_are_replaced") {
-        return;
-    }
     let (lab, volumes) = two_volumes(&[1, 2]).await;
     reconfigure(&lab, 1, |paths| paths.reverse()).await;
     for volume in &volumes {
@@ -269,10 +265,8 @@ async fn disks_change_names_are_cloned_and_are_replaced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn second_pools_are_salvaged_and_their_orphans_adopted() {
-    if e2e::left_to_prove("second_pools_are_salvaged_and_their_orphans_adopted") {
-        return;
-    }
     let (lab, [_, volume]) = two_volumes(&[2, 3]).await;
     let set = |node, mode| disk::set_mode(&lab.layout, DiskId { node, number: 2 }, mode).unwrap();
     set(2, Mode::Errors);

@@ -1,6 +1,6 @@
 //! Clusters that have permanently lost their quorum or their Raft logs.
 
-use crate::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
+use super::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
 use e2e::{eventually, holdfast, lab};
 use lab::Lab;
 use std::fs;

@@ -1,6 +1,6 @@
 //! Salvage after the last in-sync replica is gone, and data that the metadata do not know.
 
-use crate::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
+use super::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
 use e2e::{differing_blocks, eventually, holdfast, in_sync, lab};
 use lab::Lab;
 use serde_json::Value;

@@ -1,6 +1,6 @@
 //! `holdfast volume export` and `import`, and the allocation map that NBD clients see.
 
-use crate::support::{SIZE, create, healthy, read, runbook, status_says, write};
+use super::support::{SIZE, create, healthy, read, runbook, status_says, write};
 use client::api::{ExportRequest, export_request::Source, export_response::Part};
 use e2e::{eventually, lab};
 use lab::Lab;

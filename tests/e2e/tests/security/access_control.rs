@@ -1,7 +1,7 @@
 //! An unauthenticated peer gets no access and cannot disturb the cluster. An authenticated peer can
 //! act only under its own identity and role.
 
-use crate::fixture::{
+use super::fixture::{
     Load, greeting, hello, in_hub, is_refused, parse_credentials, tcp_client, text, wait_for_event,
 };
 use anyhow::{Result, ensure};

@@ -1,6 +1,6 @@
 //! Volumes keep working while certificates are renewed, the CA is rotated, and certificates expire.
 
-use crate::fixture::{Load, holdfast, is_refused, parse_credentials, text};
+use super::fixture::{Load, holdfast, is_refused, parse_credentials, text};
 use client::api::Tls;
 use client::credentials::{Registrar, Settings, Subject, file};
 use e2e::{TestLab, eventually, in_namespace, lab};

@@ -1,7 +1,7 @@
 //! Encrypted volumes store no plain text. Every operation works with the passphrase and fails
 //! without it.
 
-use crate::fixture::holdfast;
+use super::fixture::holdfast;
 use e2e::{
     Stamper, TIMEOUT, TestLab, differing_blocks, eventually, in_sync, lab_with_pools, volume,
 };

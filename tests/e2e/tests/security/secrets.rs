@@ -1,6 +1,6 @@
 //! Secrets do not leak, and names from callers cannot be used for path traversal.
 
-use crate::fixture::{holdfast, text};
+use super::fixture::{holdfast, text};
 use e2e::{TIMEOUT, TestLab, lab};
 use lab::kubelet::{Kubelet, mounted};
 use lab::layout::Layout;

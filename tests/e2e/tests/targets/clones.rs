@@ -1,6 +1,6 @@
 //! Clones and reverts on real daemons, through the command line.
 
-use crate::support::{MIB, output, says};
+use super::support::{MIB, output, says};
 use e2e::{TIMEOUT, eventually, holdfast, in_sync, lab, lab_with_pools};
 use lab::Lab;
 use lab::kubelet::{Claim, Kubelet};
@@ -144,10 +144,8 @@ async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn fifty_clones_of_a_database_start() {
-    if e2e::left_to_prove("fifty_clones_of_a_database_start") {
-        return;
-    }
     let lab = lab_with_pools(3, 4096 * MIB).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let parameters = || [("repl".into(), "2".into())].into();

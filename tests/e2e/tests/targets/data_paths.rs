@@ -1,6 +1,6 @@
 //! Broken data paths are named and avoided, and slow or interrupted ones are not blamed.
 
-use crate::support::{Attached, is_short_run, request, says};
+use super::support::{Attached, is_short_run, request, says};
 use e2e::{eventually, lab_with_certificates};
 use lab::exec::run;
 use lab::layout::{DATA_PORT, Layout};
@@ -53,10 +53,8 @@ fn add_rule(lab: &Lab, node: u64, chain: &str, rule: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn firewall_one_way_loss_and_wrong_address_are_named() {
-    if e2e::left_to_prove("firewall_one_way_loss_and_wrong_address_are_named") {
-        return;
-    }
     let lab = lab_with_certificates(true).await.unwrap();
     lab.cut_some(2, Cut::Port(DATA_PORT)).unwrap();
     says(&lab, "status", &["from n1 to n2", "firewall"]).await;
@@ -74,10 +72,8 @@ async fn firewall_one_way_loss_and_wrong_address_are_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn saturated_link_and_switch_outage_are_not_blamed_on_a_path() {
-    if e2e::left_to_prove("saturated_link_and_switch_outage_are_not_blamed_on_a_path") {
-        return;
-    }
     let lab = lab_with_certificates(true).await.unwrap();
     let mut volumes = Vec::new();
     for number in 0..6 {

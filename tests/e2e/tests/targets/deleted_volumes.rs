@@ -1,7 +1,7 @@
 //! The snapshots of a deleted volume are rebuilt and moved, and keep their data, their space and
 //! their changed blocks.
 
-use crate::support::{Attached, MIB, output, request, says};
+use super::support::{Attached, MIB, output, request, says};
 use client::api::CreateVolumeRequest;
 use client::api::create_volume_request::Source;
 use e2e::{TIMEOUT, eventually, holdfast, lab_with_replacement};

@@ -1,6 +1,6 @@
 //! Background copying reserves its space, and yields it to volumes in use.
 
-use crate::support::{Attached, MIB, output, request, says};
+use super::support::{Attached, MIB, output, request, says};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, ModifyVolumeRequest, MoveReplicaRequest, RaftRole, Volume};
 use e2e::{TIMEOUT, eventually, lab_with_pools, restart_replicator};
@@ -73,10 +73,8 @@ async fn operation_that_does_not_fit_is_refused_with_the_figures() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour() {
-    if e2e::left_to_prove("reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour") {
-        return;
-    }
     let lab = lab_with_pools(3, POOL).await.unwrap();
     let client = lab.client(1).unwrap();
     let db = Attached::new(&lab, "db", &[1]).await;
@@ -98,10 +96,8 @@ async fn reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn rebuild_is_held_back_until_there_is_space() {
-    if e2e::left_to_prove("rebuild_is_held_back_until_there_is_space") {
-        return;
-    }
     let lab = lab_with_pools(2, POOL).await.unwrap();
     let db = Attached::new(&lab, "db", &[1]).await;
     db.write(0..DATA);

@@ -10,7 +10,7 @@ use std::process::Command;
 
 pub const MIB: u64 = 1 << 20;
 
-/// Whether this is `make test`, which leaves the long scenarios to `make prove`.
+/// Whether this is `make test-cluster`, which leaves the long scenarios to `make prove`.
 pub fn is_short_run() -> bool {
     kit::part(1).is_some()
 }

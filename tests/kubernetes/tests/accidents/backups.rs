@@ -1,6 +1,6 @@
 //! Kubernetes, every node and every pool are destroyed. Only a bucket and its key are left.
 
-use crate::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, on_all, says, setup};
+use super::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, on_all, says, setup};
 use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};

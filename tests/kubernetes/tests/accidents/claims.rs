@@ -1,6 +1,6 @@
 //! `holdfast adopt` in a Kubernetes that has some of the objects, or other ones in their place.
 
-use crate::support::{kubectl, lab, runbook, says};
+use super::support::{kubectl, lab, runbook, says};
 use kubernetes::KUBECTL_TIMEOUT;
 use kubernetes::fixture::Namespace;
 use kubernetes::postgres::{Postgres, Spec};
@@ -8,6 +8,7 @@ use kubernetes::postgres::{Postgres, Spec};
 const NAME: &str = "holdfast-e2e-claims";
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn volume_returns_to_its_claim_and_displaces_no_other() {
     let Some(cluster) = lab("volume_returns_to_its_claim_and_displaces_no_other") else { return };
     let namespace = Namespace::new(&cluster, NAME).unwrap();

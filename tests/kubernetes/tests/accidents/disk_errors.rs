@@ -1,6 +1,6 @@
 //! All disks return errors for a moment, while a pod has unflushed writes.
 
-use crate::support::{healthy, lab, says};
+use super::support::{healthy, lab, says};
 use kubernetes::fixture::{Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
@@ -55,6 +55,7 @@ impl Drop for FailingDisks<'_> {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn pod_that_lost_unflushed_writes_restarts_by_itself() {
     let Some(cluster) = lab("pod_that_lost_unflushed_writes_restarts_by_itself") else { return };
     let namespace = Namespace::new(&cluster, "holdfast-e2e-disk-errors").unwrap();

@@ -1,6 +1,6 @@
 //! The filesystem with the pool file and the Raft log fills up on every node at once.
 
-use crate::support::{healthy, kubectl, lab, on_all, runbook, says, write};
+use super::support::{healthy, kubectl, lab, on_all, runbook, says, write};
 use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;
@@ -23,6 +23,7 @@ const FILL: &str = "cd /var/lib/holdfast; fallocate -l 13G other; cat /dev/zero 
                     cat /dev/zero 2>&1 >>other";
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn database_keeps_committing_on_full_filesystems() {
     let Some(cluster) = lab("database_keeps_committing_on_full_filesystems") else { return };
     let nodes = cluster.nodes().unwrap();

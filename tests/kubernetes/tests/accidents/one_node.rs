@@ -1,6 +1,6 @@
 //! The node with the only replica of a database is reinstalled or renamed.
 
-use crate::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, runbook, says, write};
+use super::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, runbook, says, write};
 use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
@@ -43,6 +43,7 @@ fn reinstalled_node_brings_its_only_replica_back() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn renamed_node_takes_its_pool_along() {
     let Some(cluster) = lab("renamed_node_takes_its_pool_along") else { return };
     let reboot = |former: &str| {
@@ -72,6 +73,7 @@ fn renamed_node_takes_its_pool_along() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn node_without_its_pool_file_gets_a_new_pool() {
     let Some(cluster) = lab("node_without_its_pool_file_gets_a_new_pool") else { return };
     at_next_boot(&cluster, "n3", &format!("{REINSTALL}; rm /var/lib/holdfast/pool"));

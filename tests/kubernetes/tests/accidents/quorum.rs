@@ -1,6 +1,6 @@
 //! Two of three nodes are gone, and come back after they were removed.
 
-use crate::support::{healthy, kubectl, lab, on_all, runbook, says};
+use super::support::{healthy, kubectl, lab, on_all, runbook, says};
 use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Namespace, now};
 use kubernetes::ledger::Ledger;
@@ -16,6 +16,7 @@ provisioner: csi.holdfast.dev
 parameters: {repl: '3'}";
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn database_moves_to_the_only_survivor() {
     let Some(cluster) = lab("database_moves_to_the_only_survivor") else { return };
     let namespace = Namespace::new(&cluster, NAME).unwrap();

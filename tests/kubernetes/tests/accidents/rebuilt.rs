@@ -1,6 +1,6 @@
 //! Kubernetes and every node are reinstalled. Only the pools are left.
 
-use crate::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, on_all, runbook, says};
+use super::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, on_all, runbook, says};
 use kubernetes::KUBECTL_TIMEOUT;
 use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::ledger::Ledger;
@@ -87,6 +87,7 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn volumes_return_after_a_blank_node_has_formed_another_cluster() {
     let Some(cluster) = lab("volumes_return_after_a_blank_node_has_formed_another_cluster") else {
         return;

@@ -79,6 +79,7 @@ fn portworx_tutorial_runs_or_is_refused_with_an_alternative() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn data_of_another_driver_is_moved_as_documented() {
     const NAME: &str = "holdfast-e2e-move";
     const LIST: &str = "stat -c '%N %u:%g %a %h %Y' db db/* && cat db/rows .hidden";

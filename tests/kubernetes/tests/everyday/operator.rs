@@ -102,7 +102,13 @@ fn plugin_diagnoses_live_and_from_archive_without_secrets() {
     std::fs::remove_file(file).unwrap();
     assert!(offline.contains(&held), "{offline}");
     let all = String::from_utf8([tar.stdout, tar.stderr].concat()).unwrap();
-    for part in ["/csi-node.log", "/csi-controller.log", "Server Version", "kubeletVersion"] {
+    for part in [
+        "/csi-node.log",
+        "/csi-controller.log",
+        "/controller.log",
+        "Server Version",
+        "kubeletVersion",
+    ] {
         assert!(all.contains(part), "the archive lacks {part}");
     }
     for secret in ["planted-", "PRIVATE KEY"] {

@@ -1,6 +1,6 @@
 //! Snapshots, restores and clones through Kubernetes objects, with the manifests in `examples/`.
 
-use crate::operator::{plugin, wait_for_output};
+use super::operator::{plugin, wait_for_output};
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{TIMEOUT, poll};

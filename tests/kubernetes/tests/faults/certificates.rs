@@ -86,6 +86,7 @@ fn under_load(postgres: &Postgres, what: impl FnOnce() + Send) {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn cluster_recovers_from_lost_ca_and_expired_certificates() {
     let Some(cluster) =
         Fixture::with_faults("cluster_recovers_from_lost_ca_and_expired_certificates")

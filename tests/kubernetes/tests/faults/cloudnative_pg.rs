@@ -1,6 +1,6 @@
 //! The examples for CloudNativePG, under the real operator from `scripts/cloudnative-pg`.
 
-use crate::support::{event, why_says};
+use super::support::{event, why_says};
 use kubernetes::fixture::{FaultGuard, Fixture, Namespace, now};
 use kubernetes::ledger::{Ledger, Server};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
@@ -118,6 +118,7 @@ impl Drop for Operator {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn one_instance_fails_over() {
     let Some(operator) = Operator::install("one_instance_fails_over") else { return };
     for _ in 0..std::env::var("HOLDFAST_E2E_CUTS").map_or(1, |cuts| cuts.parse().unwrap()) {
@@ -127,6 +128,7 @@ fn one_instance_fails_over() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn operator_on_the_failed_node_is_replaced() {
     let Some(operator) = Operator::install("operator_on_the_failed_node_is_replaced") else {
         return;
@@ -145,6 +147,7 @@ fn operator_on_the_failed_node_is_replaced() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn short_outage_promotes_no_standby() {
     let Some(operator) = Operator::install("short_outage_promotes_no_standby") else { return };
     let Operator { cluster, node, other, .. } = &operator;

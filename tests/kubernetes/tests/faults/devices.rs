@@ -61,6 +61,7 @@ fn event_reasons(cluster: &Fixture, namespace: &str, name: &str) -> Vec<String> 
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn pods_whose_devices_failed_are_recreated() {
     let test = "pods_whose_devices_failed_are_recreated";
     let Some(cluster) = Fixture::with_fault(test, "in") else { return };
@@ -95,6 +96,7 @@ fn pods_whose_devices_failed_are_recreated() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn both_storage_pods_of_a_node_may_be_deleted_at_once() {
     let Some(cluster) = Fixture::find("both_storage_pods_of_a_node_may_be_deleted_at_once") else {
         return;

@@ -144,6 +144,7 @@ fn a_cut_off_node_fails_over_without_data_loss() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn a_crashed_node_fails_over_without_data_loss() {
     let Some(cluster) = Fixture::with_faults("a_crashed_node_fails_over_without_data_loss") else {
         return;
@@ -152,6 +153,7 @@ fn a_crashed_node_fails_over_without_data_loss() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn a_node_with_link_down_fails_over_without_data_loss() {
     let test = "a_node_with_link_down_fails_over_without_data_loss";
     let Some(cluster) = Fixture::with_fault(test, "link-down") else { return };
@@ -159,6 +161,7 @@ fn a_node_with_link_down_fails_over_without_data_loss() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn a_shut_down_node_fails_over_without_data_loss() {
     let test = "a_shut_down_node_fails_over_without_data_loss";
     let Some(cluster) = Fixture::with_fault(test, "shutdown") else { return };
@@ -166,6 +169,7 @@ fn a_shut_down_node_fails_over_without_data_loss() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn failover_works_when_a_controllers_node_fails() {
     let test = "failover_works_when_a_controllers_node_fails";
     let Some(cluster) = Fixture::with_faults(test) else { return };
@@ -177,6 +181,7 @@ fn failover_works_when_a_controllers_node_fails() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn failover_works_when_the_raft_leader_fails() {
     let Some(cluster) = Fixture::with_faults("failover_works_when_the_raft_leader_fails") else {
         return;
@@ -190,6 +195,7 @@ fn failover_works_when_the_raft_leader_fails() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn no_failover_without_quorum_until_a_node_returns() {
     let Some(cluster) = Fixture::with_faults("no_failover_without_quorum_until_a_node_returns")
     else {
@@ -223,6 +229,7 @@ fn no_failover_without_quorum_until_a_node_returns() {
 /// Without a quorum no node can be declared down. I/O waits, and continues when the network is back
 /// (R4).
 #[test]
+#[ignore = "only in `make prove`"]
 fn cluster_recovers_from_a_total_network_outage() {
     let test = "cluster_recovers_from_a_total_network_outage";
     let Some(cluster) = Fixture::with_faults(test) else { return };
@@ -251,6 +258,7 @@ fn cluster_recovers_from_a_total_network_outage() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn unreachable_api_server_only_delays_failover() {
     let test = "unreachable_api_server_only_delays_failover";
     let Some(cluster) = Fixture::with_fault(test, "api-cut") else { return };

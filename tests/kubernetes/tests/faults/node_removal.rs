@@ -60,6 +60,7 @@ fn empty_directory(cluster: &Fixture, node: &str) {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn deleted_node_is_removed_and_rejoins_with_a_new_number() {
     let test = "deleted_node_is_removed_and_rejoins_with_a_new_number";
     let Some(cluster) = Fixture::with_fault(test, "in") else { return };

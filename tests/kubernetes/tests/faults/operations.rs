@@ -121,6 +121,7 @@ fn leftovers_on_nodes(cluster: &Fixture, kept: &[&str]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn uninstall_leaves_nothing_and_reinstall_finds_the_data() {
     let test = "uninstall_leaves_nothing_and_reinstall_finds_the_data";
     let Some(cluster) = Fixture::find(test) else { return };

@@ -1,6 +1,6 @@
 //! Pods that are not moved keep their volumes while their node is down.
 
-use crate::support::{event, why_says};
+use super::support::{event, why_says};
 use kubernetes::fixture::{FaultGuard, Fixture, Namespace};
 use kubernetes::stateful_set::StatefulSet;
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT};
@@ -51,6 +51,7 @@ fn bare_pod(cluster: &Fixture, namespace: &Namespace, name: &str) {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn only_pods_that_move_lose_their_volumes() {
     let Some(cluster) = Fixture::with_fault("only_pods_that_move_lose_their_volumes", "in") else {
         return;

@@ -1,7 +1,7 @@
 //! Measures failovers: cuts nodes off repeatedly, times each phase, and checks that no row is lost.
 //!
 //! Run it by hand on an idle cluster:
-//! `HOLDFAST_E2E_CUTS=20 cargo test … --test faults timing -- --nocapture`.
+//! `HOLDFAST_E2E_CUTS=20 scripts/kubernetes-e2e --run-ignored all --no-capture faults::timing`.
 
 use kubernetes::fixture::{FaultGuard, Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
@@ -134,6 +134,7 @@ fn print_summary(what: &str, mut seconds: Vec<f64>) {
 
 /// Times starting a database on a new claim, and a planned move to another node.
 #[test]
+#[ignore = "only in `make prove`"]
 fn time_pod_starts_and_planned_moves() {
     let test = "time_pod_starts_and_planned_moves";
     let Some(count) = repetitions(test) else { return };
@@ -158,6 +159,7 @@ fn time_pod_starts_and_planned_moves() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn time_repeated_failovers() {
     let test = "time_repeated_failovers";
     let Some(count) = repetitions(test) else { return };

@@ -1,6 +1,6 @@
 //! Clusters of one and of two nodes.
 
-use crate::support::{Lab, POOL, helm};
+use super::support::{Lab, POOL, helm};
 use kubernetes::fixture::Namespace;
 use kubernetes::postgres::{Postgres, Spec};
 

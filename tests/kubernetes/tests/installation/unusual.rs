@@ -1,7 +1,7 @@
 //! Two storage nodes and a tainted witness (n3), with only IPv6 and the peculiarities of
 //! `unusual-node.sh`. The steps share one cluster, because creating it costs more than most of them.
 
-use crate::support::{Lab, POOL, helm};
+use super::support::{Lab, POOL, helm};
 use kubernetes::fixture::{FaultGuard, Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};

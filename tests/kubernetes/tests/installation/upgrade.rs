@@ -1,6 +1,6 @@
 //! Installs from the files of a release as the README says, and upgrades as docs/upgrade.md says.
 
-use crate::support::{Lab, POOL};
+use super::support::{Lab, POOL};
 use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;

@@ -8,7 +8,7 @@ use policy::catalog::{Update, update};
 impl World {
     /// The durable catalog of a pool.
     pub(super) fn catalog(&self, at: DiskId) -> Option<Catalog> {
-        metadata::decode(self.pool(at)?.last()?.catalog()).ok()
+        Catalog::decode(self.pool(at)?.last()?.catalog()).ok()
     }
 
     /// Starts writing the catalog if necessary. Returns whether it agrees with the applied state.

@@ -1,0 +1,60 @@
+//! `holdfast backup`. It runs on the user's machine, or in the pod of a data mover.
+
+mod create;
+mod maintain;
+mod repository;
+mod restore;
+
+use crate::output::Output;
+use crate::target::TargetOptions;
+use anyhow::Result;
+use std::process::ExitCode;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum BackupCommand {
+    /// Back up volumes, which may be in use.
+    ///
+    /// All volumes are taken at one moment. Their snapshot stays in the cluster, so that the next backup
+    /// reads only what has changed. The first backup creates the repository.
+    Create(create::CreateArguments),
+    /// Create volumes from backups, and on Kubernetes their claims.
+    ///
+    /// No volume is ever overwritten. If a restore is interrupted, the same command continues it.
+    Restore(restore::RestoreArguments),
+    /// List the backups in a target. This needs no cluster.
+    List(maintain::ListArguments),
+    /// Find damaged and missing objects, and name the backups that need them.
+    Check(maintain::CheckArguments),
+    /// Delete backups, and free their space.
+    Delete(maintain::DeleteArguments),
+    /// Delete old backups by a retention rule, and free all unused space.
+    Prune(maintain::PruneArguments),
+    /// Back up existing snapshots, with a certificate that may only read snapshots.
+    Upload(create::UploadArguments),
+    /// Restore into the volume of a claim. Runs in the pod of a data mover.
+    #[command(hide = true)]
+    Download(restore::DownloadArguments),
+}
+
+pub async fn run(options: TargetOptions, command: BackupCommand, output: Output) -> Result<()> {
+    let run = move || match command {
+        BackupCommand::Create(it) => create::create(&options, &it, output),
+        BackupCommand::Upload(it) => create::upload(&options, &it, output),
+        BackupCommand::Restore(it) => restore::restore(&options, &it, output),
+        BackupCommand::Download(it) => restore::download(&options, &it, output),
+        BackupCommand::List(it) => maintain::list(&it, output),
+        BackupCommand::Check(it) => maintain::check(&it, output),
+        BackupCommand::Delete(it) => maintain::delete(&it, output),
+        BackupCommand::Prune(it) => maintain::prune(&it, output),
+    };
+    tokio::task::spawn_blocking(run).await?
+}
+
+/// The exit status for a failed command, from which the controller of a mover's Job learns the cause.
+pub fn exit_status(error: &anyhow::Error) -> ExitCode {
+    match error.downcast_ref() {
+        Some(backup::Error::Invalid { .. }) => client::backup::EXIT_INVALID.into(),
+        Some(backup::Error::MissedChanges { .. }) => client::backup::EXIT_MISSED_CHANGES.into(),
+        _ => ExitCode::FAILURE,
+    }
+}

@@ -1,0 +1,81 @@
+//! The `holdfast` command line, with which administrators inspect and manage a cluster.
+//!
+//! Administrators run it on their own machines, so this crate must not depend on anything that
+//! exists only on Linux; `tests/tidy` checks its dependencies. The one command that needs a node's
+//! block devices, `holdfast bench`, runs the separate program `holdfast-bench`, which uses the
+//! public modules of this crate.
+#![forbid(unsafe_code)]
+// Some helpers serve only `holdfast backup`.
+#![cfg_attr(not(feature = "backup"), allow(dead_code, unused_imports))]
+
+mod adopt;
+mod archive;
+#[cfg(feature = "backup")]
+mod backups;
+#[cfg(not(feature = "backup"))]
+#[path = "no_backups.rs"]
+mod backups;
+pub mod bench;
+mod ca;
+mod cluster;
+pub mod command;
+pub mod confirm;
+mod drain;
+mod failovers;
+mod key_files;
+mod kubectl;
+mod manual;
+mod node_job;
+mod objects;
+mod orphan;
+pub mod output;
+mod pool;
+mod preflight;
+pub mod progress;
+mod recover;
+mod redact;
+pub mod remote;
+mod replace_disk;
+mod replica;
+mod revert;
+mod salvage;
+mod settings;
+mod snapshot;
+mod source;
+mod space;
+mod status;
+mod support;
+pub mod target;
+mod tls;
+mod topology;
+mod transfer;
+mod tunnel;
+mod uninstall;
+mod upgrade;
+mod user;
+mod volume;
+mod why;
+
+use std::io;
+use std::process::ExitCode;
+use tracing_subscriber::EnvFilter;
+
+/// Sets up logging (filtered by `HOLDFAST_LOG`), runs `program`, and prints its error, if any, to
+/// standard error. Returns the exit status.
+pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    let filter = EnvFilter::try_from_env("HOLDFAST_LOG")
+        .unwrap_or_else(|_| EnvFilter::new("warn,rustic_core=off"));
+    tracing_subscriber::fmt()
+        .with_env_filter(filter)
+        .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))
+        .with_writer(io::stderr)
+        .init();
+    match program.await {
+        Ok(status) => status,
+        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("holdfast: {error:#}");
+            backups::exit_status(&error)
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Holdfast's Helm chart, embedded in the program so that it runs without a source tree.
+
+use anyhow::Result;
+use std::fs;
+use std::path::Path;
+
+macro_rules! embed {
+    ($($name:literal,)*) => {
+        &[$(($name, include_str!(concat!("../../../deploy/kubernetes/chart/", $name)))),*]
+    };
+}
+
+const FILES: &[(&str, &str)] = embed![
+    "Chart.yaml",
+    "files/alerts.yaml",
+    "files/dashboard.json",
+    "templates/10-driver.yaml",
+    "templates/20-rbac.yaml",
+    "templates/30-node.yaml",
+    "templates/40-controller.yaml",
+    "templates/45-web.yaml",
+    "templates/50-snapshots.yaml",
+    "templates/60-attributes.yaml",
+    "templates/70-monitoring.yaml",
+    "templates/80-backups.yaml",
+    "templates/NOTES.txt",
+    "templates/_helpers.tpl",
+    "values.schema.json",
+    "values.yaml",
+];
+
+/// Writes the chart to the directory `chart`.
+pub(super) fn write(chart: &Path) -> Result<()> {
+    for folder in ["files", "templates"] {
+        fs::create_dir_all(chart.join(folder))?;
+    }
+    Ok(FILES.iter().try_for_each(|(name, text)| fs::write(chart.join(name), text))?)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn every_file_of_the_chart_is_embedded() {
+        let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes/chart");
+        let found = crate::exec::run("find", &[chart, "-type", "f", "-printf", "%P\n"]).unwrap();
+        for file in found.lines() {
+            assert!(FILES.iter().any(|(name, _)| *name == file), "{file}");
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! Integration tests of the daemon, on loopback addresses.
+#![allow(clippy::unwrap_used)]
+
+mod bit_rot;
+mod common;
+mod control_plane;
+mod data_path;
+mod group_snapshots;
+mod metadata_kill;
+mod no_pool;
+mod pool_swap;
+mod replacement;
+mod snapshots;
+mod stalled;

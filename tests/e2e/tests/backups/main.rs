@@ -1,7 +1,0 @@
-//! `holdfast backup` on a lab, with real S3 servers and stock restic.
-#![allow(clippy::unwrap_used)]
-
-mod commands;
-mod faults;
-mod interrupted;
-mod support;

@@ -1,0 +1,6 @@
+//! `holdfast backup` on a lab, with real S3 servers and stock restic.
+
+mod commands;
+mod faults;
+mod interrupted;
+mod support;

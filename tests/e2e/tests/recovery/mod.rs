@@ -1,0 +1,12 @@
+//! The accidents of docs/recovery.md on a lab, and the runbook's way out of each.
+
+mod disks;
+mod full_filesystem;
+mod interrupted;
+mod nodes;
+mod offline;
+mod pools;
+mod quorum;
+mod salvage;
+mod support;
+mod transfer;

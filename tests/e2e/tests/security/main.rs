@@ -1,8 +1,0 @@
-//! Authentication, authorization and encryption on real nodes under write load (docs/security.md).
-#![allow(clippy::unwrap_used)]
-
-mod access_control;
-mod certificates;
-mod encrypted;
-mod fixture;
-mod secrets;

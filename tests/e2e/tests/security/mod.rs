@@ -1,0 +1,7 @@
+//! Authentication, authorization and encryption on real nodes under write load (docs/security.md).
+
+mod access_control;
+mod certificates;
+mod encrypted;
+mod fixture;
+mod secrets;

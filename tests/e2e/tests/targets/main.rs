@@ -1,9 +1,0 @@
-//! Restores, rebuilds and moves go only where there is space and a working data path.
-#![allow(clippy::unwrap_used)]
-
-mod clones;
-mod data_paths;
-mod deleted_volumes;
-mod rebalancing;
-mod space;
-mod support;

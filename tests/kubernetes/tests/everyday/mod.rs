@@ -1,0 +1,12 @@
+//! Everyday operations. The scenarios run concurrently, each in its own namespace.
+
+mod backup;
+mod encrypted;
+mod lifecycle;
+mod migration;
+mod operator;
+mod placement;
+mod snapshots;
+mod topology;
+mod web;
+mod workloads;

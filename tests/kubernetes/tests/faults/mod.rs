@@ -1,0 +1,13 @@
+//! Failures and disruptive operations. The scenarios affect the whole cluster, so they run one at a
+//! time.
+
+mod certificates;
+mod cloudnative_pg;
+mod devices;
+mod failover;
+mod node_removal;
+mod operations;
+mod pauses;
+mod support;
+mod timing;
+mod workloads;

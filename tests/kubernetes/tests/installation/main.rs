@@ -1,8 +1,0 @@
-//! Installs Holdfast with Helm, as docs/install.md describes. Each scenario needs a bare lab cluster
-//! of its own shape, which `scripts/kubernetes-installation` creates.
-#![allow(clippy::unwrap_used)]
-
-mod small;
-mod support;
-mod unusual;
-mod upgrade;

@@ -1,0 +1,10 @@
+//! The house rules of CONTRIBUTING.md.
+#![allow(clippy::unwrap_used)]
+
+mod documents;
+mod formats;
+mod layers;
+mod sources;
+mod structure;
+mod suites;
+mod words;

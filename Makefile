@@ -1,4 +1,4 @@
-# The commands of README.md and CONTRIBUTING.md. All but `check`, `programs`, `deny` and `build` need root and install packages.
+# The commands of README.md and CONTRIBUTING.md. All but `check`, `one`, `programs`, `deny` and `build` need root and install packages.
 
 # `--profile lab` (Cargo.toml) optimises only the I/O path. scripts/cargo builds it once for the demos and all tests.
 PROFILE = lab
@@ -110,7 +110,7 @@ programs:
 
 # A release build, for images.
 build:
-	cargo build --release --locked --workspace --bins
+	cargo build --release --locked --workspace --exclude test-features --bins
 
 # Licences, advisories and sources of the dependencies. Also part of `make test`.
 deny:

@@ -19,7 +19,7 @@ pub const METRICS_NAME: &str = "metrics.holdfast.internal";
 pub enum Subject {
     /// A node: its replicator, and root on that machine.
     Node(NodeId),
-    /// The CSI controller, with the web UI and the metrics that it serves.
+    /// The CSI controller, and `holdfast-controller` with its web UI and metrics.
     Controller,
     /// The failover controller.
     Failover,

@@ -62,7 +62,7 @@ const READ_ONLY: &[&str] = &[
     "ListVolumes",
     "WatchEvents",
 ];
-/// Additional calls for the CSI controller and its web UI.
+/// Additional calls for the CSI controller and the web UI.
 const CONTROLLER: &[&str] = &[
     "CreateGroupSnapshot",
     "CreateSnapshot",

@@ -135,6 +135,8 @@ impl Postgres {
         let mut arguments: Vec<OsString> =
             ["--ipc", "--pid", "--fork", "--kill-child=SIGKILL"].map(OsString::from).into();
         arguments.extend(as_postgres().into_iter().map(OsString::from));
+        // The user postgres may not be allowed into the caller's directory, such as one below /root.
+        arguments.extend(["env", "--chdir=/"].map(OsString::from));
         arguments.push(self.binaries.join("postgres").into());
         arguments.push("-D".into());
         arguments.push(self.data.clone().into());

@@ -12,6 +12,7 @@ const STORED: &[&str] = &[
     "Filesystem",
     "GetClusterResponse",
     "GetNodeResponse",
+    "LostBlocks",
     "Node",
     "Notice",
     "Orphan",

@@ -22,11 +22,11 @@ impl Source for Synthetic {
     fn read<'a>(
         &'a self,
         segments: &'a [u32],
-    ) -> Box<dyn Iterator<Item = Result<Vec<u8>, Error>> + 'a> {
+    ) -> Box<dyn Iterator<Item = Result<backup::Segment, Error>> + 'a> {
         Box::new(segments.iter().map(|segment| {
             let mut data = vec![0; if *segment < FULL_SIZE_FROM { 64 } else { 1 << 20 }];
             fastrand::Rng::new().fill(&mut data);
-            Ok(data)
+            Ok(backup::Segment { data, lost_offsets: Vec::new() })
         }))
     }
 }

@@ -1,6 +1,6 @@
 //! Reads a snapshot through the control API.
 
-use crate::create::Source;
+use crate::create::{Segment, Source};
 use crate::error::{Error, Result};
 use crate::manifest::Manifest;
 use client::Client;
@@ -87,7 +87,7 @@ impl SnapshotSource {
         &self,
         stream: &mut Option<Streaming<ImageChunk>>,
         segments: &[u32],
-    ) -> Result<Vec<u8>> {
+    ) -> Result<Segment> {
         let mut chunks = match stream.take() {
             Some(chunks) => chunks,
             None => {
@@ -95,18 +95,20 @@ impl SnapshotSource {
                     snapshot_id: self.manifest.snapshot_id.clone(),
                     regions: segments.to_vec(),
                     bandwidth_limit: self.bandwidth_limit.unwrap_or_default(),
+                    list_lost: true,
                 };
                 self.client.read_snapshot(&request).await?
             }
         };
-        let ImageChunk { offset, data, crc32c: crc } = chunks.message().await?.unwrap_or_default();
+        let ImageChunk { offset, data, crc32c: crc, lost_offsets } =
+            chunks.message().await?.unwrap_or_default();
         if (offset, data.len() as u64, crc)
             != (u64::from(segments[0]) * REGION, REGION, crc32c(&data))
         {
             return Err(Status::aborted("a segment was damaged in transit").into());
         }
         *stream = Some(chunks);
-        Ok(data)
+        Ok(Segment { data, lost_offsets })
     }
 }
 
@@ -135,7 +137,7 @@ impl Source for SnapshotSource {
         Ok(Some(segments))
     }
 
-    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Vec<u8>>> + 'a> {
+    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Segment>> + 'a> {
         let mut stream = None;
         Box::new((0..segments.len()).map(move |index| {
             retrying(|| Handle::current().block_on(self.next(&mut stream, &segments[index..])))

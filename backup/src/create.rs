@@ -6,7 +6,7 @@
 use crate::error::{Error, Result};
 use crate::layout::{MANIFEST, SEGMENTS, hash, segment_path};
 use crate::lock::Mode;
-use crate::manifest::{Backup, FORMAT, Manifest};
+use crate::manifest::{Backup, FORMAT, FORMAT_WITH_LOST_BLOCKS, Manifest};
 use crate::repository::{Files, Progress, Repository, TAG};
 use jiff::Timestamp;
 use rustic_core::repofile::{Metadata, Node, NodeType, SnapshotFile};
@@ -32,7 +32,15 @@ pub trait Source {
     fn changed(&self, base: &str) -> Result<Option<Vec<u32>>>;
 
     /// The data of `segments`, in order.
-    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Vec<u8>>> + 'a>;
+    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Segment>> + 'a>;
+}
+
+/// One MiB of a snapshot.
+#[derive(Debug)]
+pub struct Segment {
+    pub data: Vec<u8>,
+    /// See [`Manifest::lost_offsets`].
+    pub lost_offsets: Vec<u64>,
 }
 
 /// A new backup, and what it took.
@@ -137,7 +145,8 @@ impl<'a> Plan<'a> {
             source.changed("")?.ok_or_else(|| Error::invalid("snapshot", "it has been deleted"))?;
         let (mut parent, mut changed) = (None, Vec::new());
         let is_related = |it: &&Backup| {
-            it.manifest.volume_id == manifest.volume_id && it.manifest.format == FORMAT
+            it.manifest.volume_id == manifest.volume_id
+                && (FORMAT..=FORMAT_WITH_LOST_BLOCKS).contains(&it.manifest.format)
         };
         for backup in existing.iter().rev().filter(is_related) {
             if let Some(segments) = source.changed(&backup.manifest.snapshot_id)?
@@ -147,6 +156,11 @@ impl<'a> Plan<'a> {
                 break;
             }
         }
+        // Its lost blocks may have been repaired since.
+        let lost = parent.iter().flat_map(|backup| &backup.manifest.lost_offsets);
+        changed.extend(lost.map(|offset| (offset / REGION) as u32));
+        changed.sort_unstable();
+        changed.dedup();
         let last_full = parent.map(|it| it.manifest.full_unix_ms);
         let last_full =
             last_full.filter(|at| !full && at.abs_diff(manifest.unix_ms) < FULL_INTERVAL_MS);
@@ -205,22 +219,31 @@ impl<'a> Plan<'a> {
         };
         let folders = self.parent.map(|it| self.files.folders(it)).transpose()?.unwrap_or_default();
         let total = if self.full { &self.allocated } else { &self.changed }.len() as u64;
+        let mut lost_offsets = Vec::new();
         for folder in 0..(self.manifest.size_bytes / REGION).div_ceil(SEGMENTS.into()) as u32 {
             let before = self.files.children(folders.get(&folder))?;
             let (all, wanted) = self.select(folder, &before);
             let mut data = self.source.read(&wanted);
             for segment in all {
-                let data = match wanted.binary_search(&segment) {
+                let mut read = match wanted.binary_search(&segment) {
                     Ok(_) => Some(
                         data.next()
                             .ok_or(Error::Incomplete { stored: counts.read, expected: total })??,
                     ),
                     Err(_) => None,
                 };
-                counts.read += u64::from(data.is_some());
+                counts.read += u64::from(read.is_some());
                 let before = before.get(&segment);
                 let is_unchanged =
                     self.parent.is_some() && self.changed.binary_search(&segment).is_err();
+                // The parent still has what the cluster has lost since.
+                if is_unchanged && before.is_some_and(|file| self.is_stored(file)) {
+                    read.take_if(|read| !read.lost_offsets.is_empty());
+                }
+                let is_complete = read.as_ref().is_none_or(|read| read.lost_offsets.is_empty());
+                lost_offsets.extend(read.iter().flat_map(|read| &read.lost_offsets));
+                let data = read.map(|read| read.data);
+                let is_unchanged = is_unchanged && is_complete;
                 let missed =
                     is_unchanged && data.as_ref().is_some_and(|data| differs(before, data));
                 counts.missed += u64::from(missed);
@@ -238,13 +261,24 @@ impl<'a> Plan<'a> {
                 progress(counts.read * REGION, total.max(counts.read) * REGION);
             }
         }
-        let manifest = Manifest { data_bytes: counts.files * REGION, ..self.manifest.clone() };
+        let format = if lost_offsets.is_empty() { FORMAT } else { FORMAT_WITH_LOST_BLOCKS };
+        let manifest = Manifest {
+            format,
+            lost_offsets,
+            data_bytes: counts.files * REGION,
+            ..self.manifest.clone()
+        };
         let text = format!("{:#}\n", serde_json::json!(manifest));
         let previous =
             self.parent.map(|it| self.files.nodes(it.tree)).transpose()?.into_iter().flatten();
         let version = previous.filter_map(|it| it.meta.mtime).max().map_or(0, Timestamp::as_second);
         send(file(MANIFEST.into(), text.len() as u64, version + 1, Some(text.into())), counts)?;
         Ok(manifest)
+    }
+
+    /// A repair takes damaged data out of the index.
+    fn is_stored(&self, file: &Node) -> bool {
+        file.content.iter().flatten().all(|id| self.files.rustic.get_index_entry(id).is_ok())
     }
 
     /// The segments of a folder that may have data, and those of them that have to be read.
@@ -257,14 +291,14 @@ impl<'a> Plan<'a> {
             before.keys().copied().filter(|it| fits(it) && (self.full || !is_changed(it))),
         );
         all.extend(self.allocated[from..to].iter().filter(|it| self.full || is_changed(it)));
-        // A repair takes damaged data out of the index.
-        let is_stored = |node: &Node| {
-            node.content.iter().flatten().all(|id| self.files.rustic.get_index_entry(id).is_ok())
-        };
         let wanted = all
             .iter()
             .copied()
-            .filter(|it| self.full || is_changed(it) || !before.get(it).is_some_and(is_stored))
+            .filter(|it| {
+                self.full
+                    || is_changed(it)
+                    || !before.get(it).is_some_and(|file| self.is_stored(file))
+            })
             .collect();
         (all, wanted)
     }

@@ -25,7 +25,7 @@ mod tests;
 
 pub use check::{Depth, Problem};
 pub use cluster::SnapshotSource;
-pub use create::{Created, Source};
+pub use create::{Created, Segment, Source};
 pub use error::Error;
 pub use manifest::{Backup, Manifest, Parameters, newest};
 pub use repository::{Progress, Repository};

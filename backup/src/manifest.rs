@@ -6,8 +6,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The newest [`Manifest::format`] that this build can restore.
+/// The [`Manifest::format`] of a backup without lost blocks.
 pub(crate) const FORMAT: u32 = 1;
+/// That of a backup with lost blocks, which release 0.3.0 would restore as zeros. It is the newest that this
+/// build can restore.
+pub(crate) const FORMAT_WITH_LOST_BLOCKS: u32 = 2;
 
 /// The file `manifest.json` of a backup. Fields may be added, but none changes its meaning.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub struct Manifest {
     pub taken_with: Vec<String>,
     /// Empty for a manual backup.
     pub schedule: String,
+    /// The byte offsets of the 4 KiB blocks that no replica could read. They are stored as zeros.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lost_offsets: Vec<u64>,
 }
 
 /// The settings from the volume's class, as in `Volume` of the control API.

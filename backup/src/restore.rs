@@ -3,7 +3,7 @@
 use crate::cluster::retrying;
 use crate::error::{Error, Result};
 use crate::layout::SEGMENTS;
-use crate::manifest::{Backup, FORMAT, Manifest};
+use crate::manifest::{Backup, FORMAT_WITH_LOST_BLOCKS, Manifest};
 use crate::repository::{Files, Progress, Repository};
 use client::Client;
 use client::api::import_request::Part;
@@ -62,7 +62,7 @@ fn check_fit(manifest: &Manifest, volume: &Volume) -> Result<()> {
             format!("{found} does not suit the backup; accepted: {accepted}"),
         ))
     };
-    if manifest.format > FORMAT {
+    if manifest.format > FORMAT_WITH_LOST_BLOCKS {
         Err(Error::invalid(
             "backup",
             format!("its format {} needs a newer release of Holdfast", manifest.format),
@@ -116,6 +116,11 @@ async fn send(
                     return Ok(());
                 }
             }
+        }
+    }
+    for offset in &backup.manifest.lost_offsets {
+        if parts.send(Part::LostOffset(*offset)).await.is_err() {
+            return Ok(());
         }
     }
     let _ = parts.send(Part::End(ImageEnd { data_bytes })).await;

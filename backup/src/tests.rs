@@ -35,11 +35,19 @@ impl Source for Letters {
         ))
     }
 
-    fn read<'a>(&'a self, segments: &'a [u32]) -> Box<dyn Iterator<Item = Result<Vec<u8>>> + 'a> {
-        Box::new(segments.iter().map(|index| match self.data.as_bytes()[*index as usize] {
-            b'!' => Err(tonic::Status::data_loss("unreadable").into()),
-            b'.' => Ok(vec![0; 4096]),
-            letter => Ok(vec![letter; 4096]),
+    /// The second block of a segment `?` is lost.
+    fn read<'a>(
+        &'a self,
+        segments: &'a [u32],
+    ) -> Box<dyn Iterator<Item = Result<crate::Segment>> + 'a> {
+        Box::new(segments.iter().map(|index| {
+            let (byte, lost_offsets) = match self.data.as_bytes()[*index as usize] {
+                b'!' => return Err(tonic::Status::data_loss("unreadable").into()),
+                b'.' => (0, Vec::new()),
+                b'?' => (b'?', vec![u64::from(*index) * REGION + 4096]),
+                letter => (letter, Vec::new()),
+            };
+            Ok(crate::Segment { data: vec![byte; 4096], lost_offsets })
         }))
     }
 }
@@ -139,6 +147,26 @@ impl Fixture {
             );
         }
     }
+}
+
+#[test]
+fn a_lost_block_is_listed_until_it_is_repaired_and_never_replaces_intact_data() {
+    let fixture = Fixture::with(&[]);
+    let back_up = |data, map, day, full| {
+        let source = Letters { data, map, day };
+        let created = fixture.repository.back_up(&[&source], full, &|_, _| ()).unwrap().remove(0);
+        (
+            created.backup.manifest.format,
+            created.backup.manifest.lost_offsets,
+            created.missed_segments,
+        )
+    };
+    assert_eq!(back_up("a?c", "abc", 0, false), (2, vec![REGION + 4096], 0));
+    // The cluster reports no change in the second segment.
+    assert_eq!(back_up("a?d", "abd", 1, false), (2, vec![REGION + 4096], 0));
+    assert_eq!(back_up("abe", "abe", 2, false), (1, vec![], 0));
+    assert_eq!(back_up("?bf", "abf", 3, true), (1, vec![], 0));
+    assert_eq!(fixture.contents(), ["a?c", "a?d", "abe", "abf"]);
 }
 
 #[test]

@@ -39,6 +39,7 @@ mod replace_disk;
 mod replica;
 mod revert;
 mod salvage;
+mod scrub;
 mod settings;
 mod snapshot;
 mod source;

@@ -2,7 +2,7 @@
 
 use crate::key_files::KeyFiles;
 use crate::output::{Output, Table, ago, parse_nonzero_size, size};
-use crate::progress::{Progress, Unit};
+use crate::scrub::{self, OnLoss};
 use crate::settings;
 use crate::snapshot;
 use crate::target::Target;
@@ -10,8 +10,8 @@ use crate::topology::Topology;
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use client::api::{
-    Attachment, CompareReplicasResponse, CreateVolumeRequest, ModifyVolumeRequest, NodeState,
-    ReplicaStatus, TaskKind, Volume, VolumeState,
+    Attachment, CreateVolumeRequest, ModifyVolumeRequest, NodeState, ReplicaStatus, Volume,
+    VolumeState,
 };
 use core::time::Duration;
 use health::label;
@@ -152,8 +152,18 @@ pub enum VolumeCommand {
     /// Verify all replicas of an attached volume and repair bad blocks.
     ///
     /// Every block of every in-sync replica is checked against its checksum and the other replicas.
-    /// Unreadable or corrupt blocks are rewritten from a good replica. The volume stays online.
+    /// Unreadable or corrupt blocks are rewritten from a good replica. Snapshots are included.
+    /// An attached volume stays online.
     Scrub {
+        /// Volume id, name or claim.
+        volume: String,
+    },
+    /// Accept the loss of the blocks that no replica can read. This cannot be undone.
+    ///
+    /// The volume is scrubbed first. Its lost blocks are then overwritten with zeros, so the files that
+    /// contain them become readable, but wrong. Lost blocks of snapshots stay unreadable, and are no longer
+    /// reported. The volume stays online.
+    AcceptLoss {
         /// Volume id, name or claim.
         volume: String,
     },
@@ -293,27 +303,10 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             show(&expanded, output)
         }
         VolumeCommand::Scrub { volume } => {
-            let found = client.find_volume(&volume).await?;
-            let (id, node) = (found.volume_id, target.node(found.attached_node).await?);
-            // Fail now if the attachment cannot scrub, because the request below has a timeout of a
-            // day.
-            let there = node.get_attachment(&id).await?;
-            anyhow::ensure!(
-                !there.failed,
-                "the attachment of volume {volume} has failed: {}",
-                there.reason
-            );
-            let on_interrupt =
-                "the scrub continues in the background; see `holdfast volume status` for results";
-            let progress = Progress::begin(&format!("scrub {volume}"), Unit::Bytes, on_interrupt);
-            let node = target.for_full_read(&node);
-            let work = progress.follow(
-                target.observer(),
-                TaskKind::Scrub,
-                &found.name,
-                node.compare_replicas(&id),
-            );
-            show_scrub(&work.await?, &id, output)
+            scrub::run(target, &volume, OnLoss::Report, output).await
+        }
+        VolumeCommand::AcceptLoss { volume } => {
+            scrub::run(target, &volume, OnLoss::Accept, output).await
         }
         VolumeCommand::Delete { volume } => {
             let id = client.find_volume(&volume).await?.volume_id;
@@ -356,43 +349,6 @@ pub fn show(volume: &Volume, output: Output) -> Result<()> {
         changed if changed.is_empty() || output.json => Ok(()),
         changed => output.line(&format!("\n{}", changed.join("\n"))),
     }
-}
-
-fn show_scrub(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()> {
-    let json = json!({
-        "volume_id": id,
-        "compared_bytes": found.compared_bytes,
-        "different_blocks": found.different_blocks,
-        "replicas": found.replicas,
-        "repaired_blocks": found.repaired_blocks,
-        "unrepairable_blocks": found.unrepairable_blocks,
-    });
-    output.show(&json, || {
-        let mut table = Table::new(&[
-            "VOLUME",
-            "REPLICAS",
-            "COMPARED",
-            "DIFFERING 64 KIB BLOCKS",
-            "REPAIRED 4 KIB BLOCKS",
-            "UNREPAIRABLE",
-        ]);
-        table.row([
-            id.to_owned(),
-            found.replicas.to_string(),
-            size(found.compared_bytes),
-            found.different_blocks.to_string(),
-            found.repaired_blocks.to_string(),
-            found.unrepairable_blocks.to_string(),
-        ]);
-        table
-    })?;
-    anyhow::ensure!(found.different_blocks == 0, "the replicas of {id} differ");
-    anyhow::ensure!(
-        found.unrepairable_blocks == 0,
-        "{} blocks of {id} are unreadable or corrupt on every replica",
-        found.unrepairable_blocks
-    );
-    Ok(())
 }
 
 /// The name of a volume's state. An attached volume whose I/O fails is shown as "failed".

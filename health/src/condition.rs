@@ -109,10 +109,10 @@ conditions! {
         "Bring back a node or disk that `holdfast volume get VOLUME` marks with `*`. If it is gone \
          permanently, run `holdfast volume salvage VOLUME`, which shows what would be lost.";
     BlocksLost, InDanger, "blocks are unreadable on every replica",
-        "Since the volume was attached, blocks were found that no replica returns with a valid \
-         checksum.",
-        "Run `holdfast volume scrub VOLUME` to count the lost blocks, and restore the data from a \
-         backup.";
+        "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
+         Rebuilds, moves and backups continue, and carry them as lost.",
+        "Restore the affected files, or the volume, from a backup. Or run `holdfast volume \
+         accept-loss VOLUME`, which overwrites the blocks with zeros.";
     ReplicasDiffer, InDanger, "in-sync replicas differ",
         "Since the volume was attached, a scrub found different data on two replicas, both with \
          valid checksums.",
@@ -228,6 +228,10 @@ conditions! {
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
          with enough free space.";
+    BlocksUnverified, Degraded, "recently written blocks have no trusted checksum yet",
+        "All in-sync replicas have crashed. Until they have been read and compared, bit rot in these \
+         blocks would go unnoticed.",
+        "Wait. The replicas are being compared, also if the volume is detached.";
     FilesystemNearlyFull, Degraded, "the filesystem below a pool or a Raft log is nearly full",
         "Other files have taken the space. The Raft log continues on its reserve and an allocated \
          pool file is not affected, but a sparse one soon cannot grow.",

@@ -1,6 +1,7 @@
 //! Derives the overall health of a cluster, and the reasons for it, from an observation.
 
 use crate::condition::{Condition, Health};
+use crate::damage;
 use crate::filesystems::of_filesystems;
 use crate::observation::{Observation, in_sync, label};
 use crate::paths::{self, Path};
@@ -101,6 +102,19 @@ pub fn assess(seen: &Observation) -> Verdict {
         let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
         if volumes.len() == 1 {
             reason.next = reason.next.replace("VOLUME", &names);
+        }
+        if condition == Condition::BlocksLost {
+            let listed = volumes
+                .iter()
+                .filter_map(|id| seen.volume(id))
+                .filter(|volume| !volume.lost.is_empty());
+            for volume in listed.take(MAX_NAMED) {
+                reason.text += &format!(
+                    "; {} has lost {}",
+                    label(volume),
+                    damage::describe_lost(&volume.lost)
+                );
+            }
         }
         reasons.push(Reason { volumes, ..reason });
     }
@@ -336,6 +350,12 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
     };
     for volume in &seen.cluster.volumes {
         note(of_volume(seen, volume), &volume.volume_id);
+        if !volume.lost.is_empty() {
+            note(Some(Condition::BlocksLost), &volume.volume_id);
+        }
+        if damage::is_unverified(seen, volume) {
+            note(Some(Condition::BlocksUnverified), &volume.volume_id);
+        }
     }
     for volume in &seen.unbound {
         note(Some(Condition::NoPersistentVolume), &volume.volume_id);

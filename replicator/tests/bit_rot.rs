@@ -13,7 +13,7 @@ const BLOCKS: u64 = SIZE / BLOCK;
 /// Blocks damaged in each round, each on one of the two replicas.
 const VICTIMS: u64 = 2048;
 const ROUNDS: u64 = 5;
-/// Blocks in 64 KiB, the unit of a repair.
+/// Blocks in 64 KiB.
 const UNIT: u64 = 16;
 
 /// xorshift64*: the same damage in every run.
@@ -154,7 +154,7 @@ async fn damaged_blocks_are_repaired_and_never_served() {
         }
         damaged += VICTIMS;
         check_all(&disk, round).await;
-        let result = cluster.handle(0).compare(cluster.volume).await.unwrap();
+        let result = cluster.handle(0).compare(cluster.volume, 0..u64::MAX).await.unwrap();
         assert_eq!((result.replicas, result.different, result.unrepairable), (2, 0, 0));
         check_all(&disk, round).await;
         pools.iter().for_each(|pool| pool.check_all(round));
@@ -174,8 +174,8 @@ async fn damaged_blocks_are_repaired_and_never_served() {
         let neighbour = disk.read((block + 1) * BLOCK, BLOCK as usize).await.unwrap();
         assert!(neighbour == content(block + 1, ROUNDS));
     }
-    let result = cluster.handle(0).compare(cluster.volume).await.unwrap();
-    assert_eq!((result.repaired, result.unrepairable), (0, 2 * lost.len() as u64));
+    let result = cluster.handle(0).compare(cluster.volume, 0..u64::MAX).await.unwrap();
+    assert_eq!((result.repaired, result.unrepairable), (0, lost.len() as u64));
     write_all(&disk, ROUNDS + 1).await;
     check_all(&disk, ROUNDS + 1).await;
     println!(

@@ -26,7 +26,7 @@ async fn writes_reach_both_replicas_and_reads_come_back() {
     client.write(5 << 20, 0x5a, 1 << 20).await.unwrap();
     assert_eq!(client.read(5 << 20, 1 << 20).await.unwrap(), vec![0x5a; 1 << 20]);
     assert_eq!(client.read(4096, 4096).await.unwrap(), vec![0; 4096]);
-    let compared = cluster.handle(0).compare(cluster.volume).await.unwrap();
+    let compared = cluster.handle(0).compare(cluster.volume, 0..u64::MAX).await.unwrap();
     assert_eq!((compared.replicas, compared.different, compared.bytes), (2, 0, SIZE));
     let [here, there] = [
         cluster.handle(0).threads()[0].statistics().await,
@@ -78,7 +78,7 @@ async fn returning_replica_copies_only_what_differs() {
     cluster.run(1);
     assert!(matches!(cluster.grant(0).await, DataEvent::GrowIsr { .. }));
     let compared = loop {
-        match cluster.handle(0).compare(cluster.volume).await {
+        match cluster.handle(0).compare(cluster.volume, 0..u64::MAX).await {
             Ok(result) if result.replicas == 2 => break result,
             _ => tokio::task::yield_now().await,
         }

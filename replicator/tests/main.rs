@@ -4,6 +4,7 @@
 mod bit_rot;
 mod common;
 mod control_plane;
+mod damage;
 mod data_path;
 mod group_snapshots;
 mod metadata_kill;

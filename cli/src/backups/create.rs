@@ -147,6 +147,15 @@ fn report(created: &[Created], output: Output) -> Result<()> {
         all.push(fields);
     }
     output.show(&json!(all), || table)?;
+    for Created { backup, .. } in created.iter() {
+        if let [first, ..] = backup.manifest.lost_offsets[..] {
+            eprintln!(
+                "warning: the backup of {} lacks {} blocks of 4 KiB that no replica could read, the first at byte {first}",
+                backup.manifest.name(),
+                backup.manifest.lost_offsets.len()
+            );
+        }
+    }
     let Some(Created { backup, missed_segments, .. }) =
         created.iter().find(|it| it.missed_segments > 0)
     else {

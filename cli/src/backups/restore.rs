@@ -227,6 +227,11 @@ impl Restore<'_> {
             "; for the newest, delete the volume and start again"
         };
         self.progress.above(|| eprintln!("{name}: {verb} backup {id} of {time}{advice}"));
+        if let lost @ 1.. = backup.manifest.lost_offsets.len() {
+            let warning =
+                format!("{lost} blocks of 4 KiB were lost before this backup, and stay unreadable");
+            self.progress.above(|| eprintln!("{name}: {warning}; see `holdfast why {name}`"));
+        }
         let progress = |done, all| self.progress.bytes(done, all, wanted.name());
         self.adopt(self.repository.restore(backup, client, &volume.volume_id, &progress)?, &wanted)
     }

@@ -6,7 +6,7 @@ use super::text::{Labels, Text, having};
 use client::api::{Statistics, Volume, VolumeState};
 use std::collections::BTreeMap;
 
-/// The units of `repaired_blocks` and `unrepairable_blocks`, and of `differing_blocks`, in control.proto.
+/// The units of `repaired_blocks` and `LostBlocks`, and of `differing_blocks`, in control.proto.
 const BLOCK: f64 = 4096.0;
 const COMPARED_BLOCK: f64 = 65536.0;
 
@@ -44,6 +44,10 @@ pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
     text.each("volume_replicas_in_sync", help, volumes, |volume| health::in_sync(volume));
     let help = "Whether all I/O fails until the volume is attached again.";
     text.each("volume_failed", help, volumes, |volume| u8::from(volume.failed));
+    let help = "Bytes of the volume and its snapshots that no replica can read; a lower bound.";
+    text.each("volume_lost_bytes", help, volumes, |volume| {
+        volume.lost.iter().map(|run| f64::from(run.blocks) * BLOCK).sum::<f64>()
+    });
     let help = "When the snapshot of the last good backup was taken; 0 if there is none.";
     text.each("volume_last_backup_timestamp_seconds", help, volumes, |volume| {
         volume.backup_unix_ms / 1000
@@ -100,11 +104,6 @@ pub fn write_counted(
     let help =
         "Bytes that were unreadable or corrupt on one replica and were rewritten from another.";
     text.each("volume_repaired_bytes_total", help, &engines, |e| e.repaired_blocks as f64 * BLOCK);
-    let (name, help) = (
-        "volume_unrepairable_bytes_total",
-        "Bytes that were unreadable or corrupt on every replica.",
-    );
-    text.each(name, help, &engines, |e| e.unrepairable_blocks as f64 * BLOCK);
     let (name, help) =
         ("volume_differing_bytes_total", "Bytes in which in-sync replicas differed.");
     text.each(name, help, &engines, |e| e.differing_blocks as f64 * COMPARED_BLOCK);

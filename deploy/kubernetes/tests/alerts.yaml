@@ -38,8 +38,8 @@ tests:
   - {series: 'holdfast_volume_failed{volume="good"}', values: 0 0 0 1}
   - {series: 'holdfast_volume_oldest_request_seconds{volume="bad"}', values: 0 0 0 45}
   - {series: 'holdfast_volume_oldest_request_seconds{volume="good"}', values: 3+0x3}
-  - {series: 'holdfast_volume_unrepairable_bytes_total{volume="bad"}', values: 4096+0x3}
-  - {series: 'holdfast_volume_unrepairable_bytes_total{volume="good"}', values: 0+0x3}
+  - {series: 'holdfast_volume_lost_bytes{volume="bad"}', values: 4096+0x3}
+  - {series: 'holdfast_volume_lost_bytes{volume="good"}', values: 0+0x3}
   - {series: 'holdfast_volume_differing_bytes_total{volume="bad"}', values: 65536+0x3}
   - {series: 'holdfast_volume_differing_bytes_total{volume="good"}', values: 0+0x3}
   promql_expr_test:

@@ -447,13 +447,21 @@ impl Client {
         call!(self, "LiftLimits", Local, Duration::ZERO, control.lift_limits, request).map(|_| ())
     }
 
-    /// Compares all in-sync replicas of an attached volume. This reads the whole volume, so set a
-    /// long enough deadline.
+    /// Checks, compares and repairs all in-sync replicas of a volume that is attached here, or detached.
+    /// This reads the whole volume and its snapshots, so set a long enough deadline.
     pub async fn compare_replicas(
         &self,
         volume_id: &str,
     ) -> Result<CompareReplicasResponse, Error> {
-        let request = CompareReplicasRequest { volume_id: volume_id.to_owned() };
+        let request =
+            CompareReplicasRequest { volume_id: volume_id.to_owned(), accept_loss: false };
+        call!(self, "CompareReplicas", Local, Duration::ZERO, control.compare_replicas, request)
+    }
+
+    /// Like [`Self::compare_replicas`], but also overwrites the volume's lost blocks with zeros, and stops
+    /// reporting those of its snapshots.
+    pub async fn accept_loss(&self, volume_id: &str) -> Result<CompareReplicasResponse, Error> {
+        let request = CompareReplicasRequest { volume_id: volume_id.to_owned(), accept_loss: true };
         call!(self, "CompareReplicas", Local, Duration::ZERO, control.compare_replicas, request)
     }
 

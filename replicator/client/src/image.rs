@@ -16,7 +16,12 @@ pub fn chunks(mut offset: u64, mut data: &[u8]) -> Vec<ImageChunk> {
     for run in zeros.chunk_by(|a, b| a == b) {
         let (bytes, rest) = data.split_at(run.len() * BLOCK as usize);
         if !run[0] {
-            chunks.push(ImageChunk { offset, data: bytes.to_vec(), crc32c: crc32c(bytes) });
+            chunks.push(ImageChunk {
+                offset,
+                data: bytes.to_vec(),
+                crc32c: crc32c(bytes),
+                lost_offsets: Vec::new(),
+            });
         }
         (offset, data) = (offset + bytes.len() as u64, rest);
     }

@@ -53,7 +53,9 @@ pub enum DataError {
     #[error("replica {0} could not be reached")]
     Unreachable(ReplicaId),
     /// The replicas could not be compared: the volume is not active, or its ISR changed meanwhile.
-    #[error("the comparison was interrupted; the in-sync set changed or the volume is not active")]
+    #[error(
+        "the replicas were not compared: another comparison is running, the volume is not active, or an in-sync replica is unreachable or runs release 0.3.0; try again later"
+    )]
     Comparison,
     /// A snapshot was aborted. Any part of it that individual replicas hold is invalid.
     #[error("no snapshot was taken: {0}")]
@@ -116,16 +118,15 @@ pub enum DataEvent {
         /// A human-readable cause.
         reason: String,
     },
-    /// Blocks of a replica were corrupt or unreadable.
+    /// Blocks of a replica were corrupt or unreadable, and were rewritten from another.
     Repaired {
         volume: VolumeId,
-        /// The replica with the bad blocks.
         replica: ReplicaId,
-        /// Blocks of 4 KiB rewritten from another replica.
-        repaired: u64,
-        /// Blocks that no in-sync replica could supply.
-        unrepairable: u64,
+        /// The number of 4 KiB blocks.
+        blocks: u64,
     },
+    /// See [`engine::Output::Checked`].
+    Checked { volume: VolumeId, region: u32, lost: Vec<types::LostBlocks> },
     /// The scrub found 64 KiB blocks in which in-sync replicas differ although each can be read.
     ReplicasDiffer { volume: VolumeId, blocks: u64 },
     /// A connection to a kernel device ended unexpectedly.
@@ -183,36 +184,144 @@ pub(super) type Answer<T> = oneshot::Sender<Result<T, DataError>>;
 /// A request from the control plane. Each is documented at its method of [`super::DataHandle`].
 #[derive(Debug)]
 pub(super) enum Command {
-    Admin { admin: Admin, answer: Answer<()> },
-    ServePool { pool: OpenPool },
-    ClosePool { answer: Answer<()> },
+    Admin {
+        admin: Admin,
+        answer: Answer<()>,
+    },
+    ServePool {
+        pool: OpenPool,
+    },
+    ClosePool {
+        answer: Answer<()>,
+    },
     Listen,
-    Replicas { answer: Answer<Vec<ReplicaInfo>> },
-    ReplicasAmong { ids: Vec<types::ReplicaId>, answer: Answer<Vec<ReplicaInfo>> },
-    Catalog { answer: Answer<Vec<u8>> },
-    Pool { answer: Answer<PoolStats> },
-    Statistics { answer: Answer<Statistics> },
-    Seal { hello: Hello, address: Option<SocketAddr>, answer: Answer<SealInfo> },
-    StartEngine { spec: Box<EngineSpec>, key: Option<DataKey>, answer: Answer<Vec<InSync>> },
-    Activate { volume: VolumeId, view: IsrView, answer: Answer<()> },
-    SetMembers { volume: VolumeId, members: Vec<MemberSpec> },
-    SetLimits { volume: VolumeId, limits: Limits },
-    Resize { volume: VolumeId, size: u64, answer: Answer<()> },
-    StopEngine { volume: VolumeId, answer: Answer<bool> },
-    FailEngine { volume: VolumeId },
-    AttachFuse { volume: VolumeId, fd: OwnedFd, name: String, answer: Answer<()> },
-    AttachNbd { volume: VolumeId, listener: UnixListener, answer: Answer<()> },
-    AttachUblk { volume: VolumeId, queue: hostio::ublk::Queue, answer: Answer<()> },
-    AttachKernelNbd { volume: VolumeId, socket: OwnedFd, answer: Answer<()> },
-    ExpectEnd { volume: VolumeId, answer: Answer<()> },
-    DetachFrontends { volume: VolumeId, answer: Answer<()> },
-    Status { volume: VolumeId, answer: Answer<Status> },
-    Compare { volume: VolumeId, answer: Answer<CompareResult> },
-    Snapshot { volume: VolumeId, job: SnapshotJob, answer: Answer<SnapshotTaken> },
-    Notify { volume: VolumeId, input: engine::Input, answer: Answer<()> },
-    Revert { volume: VolumeId, snapshot: SnapshotId, answer: Answer<()> },
-    Io { volume: VolumeId, op: types::BlockOp, answer: Answer<types::BlockResult> },
-    IsrChanged { volume: VolumeId, ticket: u64, result: IsrAnswer },
-    ApplyVerdict { connection: u32, hello: Hello, verdict: Verdict },
+    Unverified {
+        answer: Answer<Vec<(ReplicaId, u64)>>,
+    },
+    Replicas {
+        answer: Answer<Vec<ReplicaInfo>>,
+    },
+    ReplicasAmong {
+        ids: Vec<types::ReplicaId>,
+        answer: Answer<Vec<ReplicaInfo>>,
+    },
+    Catalog {
+        answer: Answer<Vec<u8>>,
+    },
+    Pool {
+        answer: Answer<PoolStats>,
+    },
+    Statistics {
+        answer: Answer<Statistics>,
+    },
+    Seal {
+        hello: Hello,
+        address: Option<SocketAddr>,
+        answer: Answer<SealInfo>,
+    },
+    StartEngine {
+        spec: Box<EngineSpec>,
+        key: Option<DataKey>,
+        answer: Answer<Vec<InSync>>,
+    },
+    Activate {
+        volume: VolumeId,
+        view: IsrView,
+        answer: Answer<()>,
+    },
+    SetMembers {
+        volume: VolumeId,
+        members: Vec<MemberSpec>,
+    },
+    SetLimits {
+        volume: VolumeId,
+        limits: Limits,
+    },
+    Resize {
+        volume: VolumeId,
+        size: u64,
+        answer: Answer<()>,
+    },
+    StopEngine {
+        volume: VolumeId,
+        answer: Answer<bool>,
+    },
+    FailEngine {
+        volume: VolumeId,
+    },
+    AttachFuse {
+        volume: VolumeId,
+        fd: OwnedFd,
+        name: String,
+        answer: Answer<()>,
+    },
+    AttachNbd {
+        volume: VolumeId,
+        listener: UnixListener,
+        answer: Answer<()>,
+    },
+    AttachUblk {
+        volume: VolumeId,
+        queue: hostio::ublk::Queue,
+        answer: Answer<()>,
+    },
+    AttachKernelNbd {
+        volume: VolumeId,
+        socket: OwnedFd,
+        answer: Answer<()>,
+    },
+    ExpectEnd {
+        volume: VolumeId,
+        answer: Answer<()>,
+    },
+    DetachFrontends {
+        volume: VolumeId,
+        answer: Answer<()>,
+    },
+    Status {
+        volume: VolumeId,
+        answer: Answer<Status>,
+    },
+    Compare {
+        volume: VolumeId,
+        bytes: core::ops::Range<u64>,
+        answer: Answer<CompareResult>,
+    },
+    Snapshot {
+        volume: VolumeId,
+        job: SnapshotJob,
+        answer: Answer<SnapshotTaken>,
+    },
+    Notify {
+        volume: VolumeId,
+        input: engine::Input,
+        answer: Answer<()>,
+    },
+    Revert {
+        volume: VolumeId,
+        snapshot: SnapshotId,
+        answer: Answer<()>,
+    },
+    Io {
+        volume: VolumeId,
+        op: types::BlockOp,
+        answer: Answer<types::BlockResult>,
+    },
+    Lost {
+        volume: VolumeId,
+        offset: u64,
+        action: engine::LostAction,
+        answer: Answer<types::BlockResult>,
+    },
+    IsrChanged {
+        volume: VolumeId,
+        ticket: u64,
+        result: IsrAnswer,
+    },
+    ApplyVerdict {
+        connection: u32,
+        hello: Hello,
+        verdict: Verdict,
+    },
     Shutdown,
 }

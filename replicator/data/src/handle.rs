@@ -5,6 +5,7 @@ use super::directory::Directory;
 use super::grants::Verdict;
 use super::pool::{DataConfig, PoolError, listen};
 use super::pool_thread::PoolThread;
+use core::ops::Range;
 use encryption::DataKey;
 use engine::{
     Barrier, CompareResult, Input, IsrAnswer, IsrView, MemberSpec, SnapshotTaken, Status,
@@ -280,12 +281,42 @@ impl DataHandle {
         self.call(volume, |answer| Command::Status { volume, answer }).await.ok()
     }
 
-    /// Compares all in-sync replicas, online.
+    /// Checks, compares and repairs these bytes of all in-sync replicas and their snapshots, online.
     ///
     /// # Errors
     /// [`DataError::NotAttached`], [`DataError::Comparison`].
-    pub async fn compare(&self, volume: VolumeId) -> Result<CompareResult, DataError> {
-        self.call(volume, |answer| Command::Compare { volume, answer }).await
+    pub async fn compare(
+        &self,
+        volume: VolumeId,
+        bytes: Range<u64>,
+    ) -> Result<CompareResult, DataError> {
+        self.call(volume, |answer| Command::Compare { volume, bytes, answer }).await
+    }
+
+    /// Has the region with this index checked soon, which ends in a [`DataEvent::Checked`].
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`].
+    pub async fn recheck(&self, volume: VolumeId, region: u32) -> Result<(), DataError> {
+        self.call(volume, |answer| Command::Notify {
+            volume,
+            input: Input::Recheck(region),
+            answer,
+        })
+        .await
+    }
+
+    /// Marks the block at byte `offset` as lost, or accepts its loss. Like a write, this needs a flush.
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`].
+    pub async fn lost(
+        &self,
+        volume: VolumeId,
+        offset: u64,
+        action: engine::LostAction,
+    ) -> Result<types::BlockResult, DataError> {
+        self.call(volume, |answer| Command::Lost { volume, offset, action, answer }).await
     }
 
     /// Takes a snapshot of a volume that is active on this node (R26). The snapshot is valid only

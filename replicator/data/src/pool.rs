@@ -255,10 +255,10 @@ impl OpenPool {
             };
             let store = store::open(&mut Disk(&file), &options)
                 .map_err(|source| PoolError::Open { path: path.into(), source })?;
-            if let bytes @ 1.. = store.unverified_bytes() {
+            if let bytes @ 1.. = store.unverified().iter().map(|(_, bytes)| bytes).sum::<u64>() {
                 tracing::info!(
                     bytes,
-                    "data near recent writes have no checksums until they are next read"
+                    "data near recent writes have no trusted checksums until an engine has checked them"
                 );
             }
             Ok((file, Box::new(store)))

@@ -115,6 +115,14 @@ impl PoolThread {
         self.call(|answer| Command::Replicas { answer }).await
     }
 
+    /// See [`store::Store::unverified`].
+    ///
+    /// # Errors
+    /// [`DataError::PoolClosed`], [`DataError::Ended`].
+    pub async fn unverified(&self) -> Result<Vec<(types::ReplicaId, u64)>, DataError> {
+        self.call(|answer| Command::Unverified { answer }).await
+    }
+
     /// Those of the replicas `ids` that are in the pool.
     ///
     /// # Errors

@@ -393,6 +393,9 @@ impl Thread {
                 }
                 let _ = answer.send(Ok(()));
             }
+            Command::Unverified { answer } => {
+                let _ = answer.send(store.open().map(store::Store::unverified));
+            }
             Command::Replicas { answer } => {
                 let _ = answer.send(store.open().map(store::Store::replicas));
             }
@@ -458,7 +461,12 @@ impl Thread {
             Command::Status { volume, answer } => {
                 let _ = answer.send(volumes.get(volume).map(Volume::status));
             }
-            Command::Compare { volume, answer } => volumes.compare(cx, volume, answer),
+            Command::Compare { volume, bytes, answer } => {
+                volumes.compare(cx, volume, bytes, answer)
+            }
+            Command::Lost { volume, offset, action, answer } => {
+                volumes.lost(cx, volume, offset, action, answer)
+            }
             Command::Snapshot { volume, job, answer } => volumes.snapshot(cx, volume, job, answer),
             Command::Notify { volume, input, answer } => {
                 let _ = answer.send(volumes.notify(cx, volume, input));

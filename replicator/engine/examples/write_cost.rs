@@ -73,6 +73,8 @@ fn answer(output: Output) -> Option<Input> {
                 clean: true,
                 same_boot: true,
                 write_back: false,
+                checks: true,
+                unverified: false,
                 boot: Default::default(),
                 last_closed: Default::default(),
             };

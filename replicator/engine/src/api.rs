@@ -1,11 +1,12 @@
 //! The engine's configuration, inputs, outputs and status.
 
+use core::ops::Range;
 use core::time::Duration;
 use std::net::SocketAddr;
 use thiserror::Error;
 use types::{
     BlockOp, BlockResult, ClusterId, EngineInstance, Epoch, InSync, Incarnation, Instant, IoId,
-    IsrVersion, NodeId, PoolId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
+    IsrVersion, LostBlocks, NodeId, PoolId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
 };
 use wire::{Hello, Reply, Request};
 
@@ -127,11 +128,17 @@ pub enum Input {
     ResyncWindow(ResyncWindow),
     /// The attachment was superseded by a newer epoch, or force-detached. The engine fails immediately.
     Fenced,
-    /// Compare all in-sync replicas, block by block.
+    /// Check and compare all in-sync replicas block by block, with their snapshots, and repair them.
     Compare {
         /// Returned in [`Output::Compared`].
         ticket: u64,
+        /// It is extended to whole regions, and limited to the volume's size.
+        bytes: Range<u64>,
     },
+    /// Check the region with this index soon, and report it in an [`Output::Checked`].
+    Recheck(u32),
+    /// Change the block at this offset, like a write. It is answered by an [`Output::Complete`].
+    Lost { id: IoId, offset: u64, action: LostAction },
     /// Take a snapshot (R26).
     Snapshot {
         /// Returned in [`Output::Snapshot`].
@@ -156,6 +163,15 @@ pub enum Input {
     Stop,
     /// The time returned by [`crate::Engine::next_timer`] has been reached.
     Tick,
+}
+
+/// What [`Input::Lost`] does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LostAction {
+    /// Makes reads of the block fail until it is overwritten. No replica may run release 0.3.0.
+    Mark,
+    /// Writes zeros to the block, but only if no replica can read it.
+    Accept,
 }
 
 /// The points, in order, at which the members of a group snapshot wait for each other. Consistency
@@ -194,7 +210,7 @@ pub enum SnapshotError {
 }
 
 /// The result of comparing the in-sync replicas.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompareResult {
     /// Bytes compared.
     pub bytes: u64,
@@ -205,9 +221,15 @@ pub struct CompareResult {
     /// The number of 4 KiB blocks that were unreadable on one replica and were rewritten from
     /// another.
     pub repaired: u64,
-    /// The number of 4 KiB blocks that no replica can read. This is a lower bound, because the rest
-    /// of a 64 KiB block is skipped after the first such block.
+    /// The number of offsets at which no replica can read a 4 KiB block, in the volume or in a snapshot.
     pub unrepairable: u64,
+    /// Those blocks, in at most [`Self::MAX_LISTED`] entries.
+    pub lost: Vec<LostBlocks>,
+}
+
+impl CompareResult {
+    /// The limit of [`Self::lost`].
+    pub const MAX_LISTED: usize = 1 << 16;
 }
 
 /// An action that the caller of [`crate::Engine::step`] must carry out, or a notification.
@@ -258,15 +280,19 @@ pub enum Output {
         /// A human-readable cause.
         reason: String,
     },
-    /// Blocks of an in-sync replica failed their checksum or could not be read from its disk.
+    /// Bad blocks of an in-sync replica were rewritten from another.
     Repaired {
         replica: ReplicaId,
-        /// The number of 4 KiB blocks that were rewritten from another replica.
-        repaired: u64,
-        /// The number of 4 KiB blocks that no in-sync replica can read.
-        unrepairable: u64,
+        /// The number of 4 KiB blocks.
+        blocks: u64,
     },
-    /// The scrub found blocks that are readable on all in-sync replicas but differ between them.
+    /// A region with known or suspected damage was checked, other than for an [`Input::Compare`].
+    Checked {
+        region: u32,
+        /// All its blocks that no in-sync replica can read.
+        lost: Vec<LostBlocks>,
+    },
+    /// Blocks differ between in-sync replicas, and cannot be repaired.
     ReplicasDiffer {
         /// The number of 64 KiB blocks.
         blocks: u64,
@@ -364,6 +390,8 @@ pub struct MemberStatus {
     pub progress: Progress,
     /// Why the last link to the replica failed; empty if none has.
     pub disconnect_reason: &'static str,
+    /// Why its most recent resync was aborted; empty if none was, or if one has succeeded since.
+    pub last_error: String,
 }
 
 /// The engine's state and counters, for the control API and metrics.
@@ -386,7 +414,7 @@ pub struct Status {
     /// The number of 4 KiB blocks that were unreadable on one replica and were rewritten from
     /// another.
     pub repaired: u64,
-    /// How many times a 4 KiB block was found that no replica can read.
+    /// The number of 4 KiB blocks of the current contents that this engine knows to be lost.
     pub unrepairable: u64,
     pub scrub: ScrubStatus,
     /// The bytes compared so far, while an [`Input::Compare`] is running.

@@ -12,11 +12,10 @@
 use crate::api::{EngineConfig, Input, MemberRole, MemberStatus, Output, Status};
 use crate::core::{
     Answer, Bus, Context, Core, Event, Job, LockOwner, Member, MemberState, Phase, Purpose,
-    Requester, Waiter,
+    Requester,
 };
 use crate::foreground::{self, Foreground};
-use crate::jobs::compare::{self, Comparer};
-use crate::jobs::repair::{self, Repairs};
+use crate::jobs::check::{self, Checks};
 use crate::jobs::resync::{self, Resyncs};
 use crate::jobs::snapshot::{self, Snapshotter};
 use crate::jobs::sync_points::SyncPoints;
@@ -27,7 +26,7 @@ use crate::membership::isr::{self, Proposer};
 use crate::membership::{links, replica_set};
 use core::ops::{Deref, DerefMut};
 use core::time::Duration;
-use types::{Instant, IoError};
+use types::{Instant, IoError, REGION};
 
 /// Replicates one volume under one epoch. The [crate documentation](crate) explains the protocol.
 ///
@@ -82,6 +81,8 @@ use types::{Instant, IoError};
 ///     clean: true,
 ///     same_boot: true,
 ///     write_back: false,
+///     checks: true,
+///     unverified: false,
 ///     boot: Default::default(),
 ///     last_closed: Default::default(),
 /// };
@@ -133,7 +134,7 @@ impl Engine {
     /// Enables the background scrub, with one pass over the volume per `period`.
     #[must_use]
     pub fn scrubbing(mut self, period: Duration) -> Self {
-        self.parts.comparer.scrub.once_in(period);
+        self.parts.checks.scrub.once_in(period);
         self
     }
 
@@ -161,7 +162,14 @@ impl Engine {
                 cx.foreground.resync_window = window;
             }
 
-            Input::Compare { ticket } => compare::on_demand(cx, ticket),
+            Input::Compare { ticket, bytes } => check::on_demand(cx, ticket, &bytes),
+            Input::Recheck(region) => {
+                let start = u64::from(region) * REGION;
+                check::suspect(cx, &(start..start + REGION));
+            }
+            Input::Lost { id, offset, action } => {
+                foreground::submit_lost(cx, Requester::Frontend(id), offset, action)
+            }
             Input::Snapshot { ticket, snapshot, grouped } => {
                 snapshot::take(cx, ticket, snapshot, grouped)
             }
@@ -226,7 +234,7 @@ impl Engine {
     /// The current state and counters.
     #[must_use]
     pub fn status(&self) -> Status {
-        let Parts { core, foreground, resyncs, repairs, comparer, .. } = &self.parts;
+        let Parts { core, foreground, resyncs, checks, .. } = &self.parts;
         let failed = match core.phase() {
             Phase::Failed { reason, .. } => Some(reason.clone()),
             _ => None,
@@ -242,9 +250,9 @@ impl Engine {
             },
             progress: resyncs.progress(index),
             disconnect_reason: member.disconnect_reason,
+            last_error: resyncs.last_error(index).to_owned(),
         };
         let (reads, writes, flushes) = foreground.done();
-        let (repaired, unrepairable) = repairs.blocks();
         Status {
             epoch: core.config().epoch,
             size: core.config().size,
@@ -254,10 +262,10 @@ impl Engine {
             reads,
             writes,
             flushes,
-            repaired,
-            unrepairable,
-            scrub: comparer.scrub.status(),
-            compared: comparer.progress(),
+            repaired: checks.repaired(),
+            unrepairable: checks.lost(),
+            scrub: checks.scrub.status(),
+            compared: checks.progress(),
             waiting: foreground.waiting_for_space(),
             pause: watchdog::pause(core),
             io_timeout: core.io_timeout(),
@@ -297,8 +305,7 @@ parts! {
     proposer: Proposer,
     resyncs: Resyncs,
     sync_points: SyncPoints,
-    repairs: Repairs,
-    comparer: Comparer,
+    checks: Checks,
     snapshotter: Snapshotter,
 }
 
@@ -322,8 +329,7 @@ impl Bus for Parts {
             Event::Granted(owner) => match owner {
                 LockOwner::Write(seq) => foreground::range_granted(self, seq),
                 LockOwner::Job(Job::Copy(id)) => self.resyncs.range_granted(core, id),
-                LockOwner::Job(Job::Compare(id)) => compare::range_granted(self, id),
-                LockOwner::Job(Job::Repair(id)) => repair::range_granted(self, id),
+                LockOwner::Job(Job::Scan(id) | Job::Repair(id)) => check::range_granted(self, id),
             },
             Event::Completed(requester, result) => match requester {
                 Requester::Frontend(id) => core.emit(Output::Complete { id, result }),
@@ -339,11 +345,20 @@ impl Bus for Parts {
             Event::MemberSealed => self.resyncs.start(core),
             Event::MembersChanged if core.is_attaching() => attach::advance(self),
             Event::MembersChanged => isr::propose_if_needed(self),
-            Event::IsrAdopted => foreground::unpark(self),
+            Event::IsrAdopted => {
+                check::isr_changed(self);
+                foreground::unpark(self);
+            }
 
             Event::ReconcileRequested { target, source } => resync::reconcile(self, target, source),
             Event::ReconcileCancelled(target) => resync::cancel(self, target),
-            Event::TargetUnavailable(member) => resync::abandon(self, member),
+            Event::TargetUnavailable(member) => {
+                let reason = match core.member(member) {
+                    member if member.is_up() => "the replica has missed a write",
+                    member => member.disconnect_reason,
+                };
+                resync::abandon(self, member, reason);
+            }
             Event::SourceUnavailable(member) => resync::abandon_from(self, member),
             Event::TargetReady if core.is_attaching() => attach::check_reconciled(self),
             Event::TargetReady => isr::propose_if_needed(self),
@@ -351,28 +366,26 @@ impl Bus for Parts {
 
             Event::JobOverdue(job) => match job {
                 Job::Copy(id) => resync::copy_failed(self, id),
-                Job::Compare(id) => compare::region_failed(self, id),
-                Job::Repair(id) => repair::abandon(self, id),
-            },
-            Event::Unreadable { member, offset, len, waiter } => {
-                repair::begin(self, member, offset, len, waiter)
-            }
-            Event::RepairCutShort(waiter) => compare::repair_cut_short(self, waiter),
-            Event::RepairEnded { waiter, repaired, unrepairable } => match waiter {
-                Waiter::None => {}
-                Waiter::Read(seq) => foreground::retry_read(self, seq),
-                Waiter::Scan(_) => compare::repair_ended(self, waiter, repaired, unrepairable),
+                Job::Scan(id) | Job::Repair(id) => check::abort(self, id),
             },
 
-            Event::SnapshotBegins => resync::restart_for_snapshot(self),
+            Event::Damaged(bytes) => check::suspect(self, &bytes),
+            Event::Unreadable(bytes, seq) => check::unreadable(self, &bytes, seq),
+            Event::RepairEnded(seq) => foreground::retry_read(self, seq),
+
+            Event::SnapshotBegins(before) => resync::rewind_for_snapshot(self, before),
+            Event::RevertBegins => {
+                resync::restart_for_revert(self);
+                check::abort_all(self);
+            }
             Event::SnapshotTaken(snapshot, before) => self.resyncs.snapshot_taken(snapshot, before),
             Event::SnapshotEnded => {
                 foreground::release(self);
                 self.resyncs.start(&mut self.core);
             }
 
-            Event::Activated => self.comparer.scrub.start(core),
-            Event::StopBegins => compare::abandon(self),
+            Event::Activated => self.checks.scrub.start(core),
+            Event::StopBegins => check::abort_all(self),
             Event::Draining => foreground::fail_waiting_writes(self, IoError::NoSpace),
             Event::Ending(error) => {
                 foreground::abandon(self, error);
@@ -381,8 +394,7 @@ impl Bus for Parts {
             Event::Ended => {
                 self.foreground.forget_parked_reads();
                 self.resyncs.engine_ended();
-                self.repairs.engine_ended();
-                self.comparer.engine_ended(core);
+                self.checks.engine_ended(core);
             }
         }
     }
@@ -408,8 +420,8 @@ impl Parts {
             }
             Purpose::Resync { target, step } => resync::answered(self, target, step, answer),
             Purpose::Job(Job::Copy(id)) => resync::copy_answered(self, id, answer),
-            Purpose::Job(Job::Compare(id)) => compare::answered(self, id, answer),
-            Purpose::Job(Job::Repair(id)) => repair::answered(self, id, answer),
+            Purpose::Job(Job::Scan(id) | Job::Repair(id)) => check::answered(self, id, answer),
+            Purpose::Unverified => check::listed(self, answer),
             Purpose::Snapshot { ticket } => snapshot::answered(self, ticket, answer),
             Purpose::Stop(step) => stop::answered(self, step, answer),
         }
@@ -426,7 +438,7 @@ impl Parts {
         }
         foreground::avoid_stalled_disks(self);
         self.watchdog.tick(&mut self.core);
-        self.watchdog.overdue(&self.core, |id| self.repairs.may_yield(&self.core, id)).abort(self);
+        self.watchdog.overdue(&self.core).abort(self);
         match self.core.phase() {
             Phase::Attaching => attach::advance(self),
             Phase::Active => {
@@ -434,7 +446,7 @@ impl Parts {
                 isr::propose_if_needed(self);
                 self.core.close_era_if_due();
                 self.sync_points.tick(&mut self.core);
-                compare::scrub_if_due(self);
+                check::tick(self);
                 foreground::retry_waiting_writes(self);
                 foreground::unpark(self);
             }

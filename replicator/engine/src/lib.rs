@@ -76,9 +76,9 @@ mod lifecycle;
 mod membership;
 
 pub use crate::api::{
-    Barrier, CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberRole,
-    MemberSpec, MemberStatus, Output, Pause, Progress, ResyncWindow, ScrubStatus, SnapshotError,
-    SnapshotTaken, Status, Waiting,
+    Barrier, CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, LostAction,
+    MemberRole, MemberSpec, MemberStatus, Output, Pause, Progress, ResyncWindow, ScrubStatus,
+    SnapshotError, SnapshotTaken, Status, Waiting,
 };
 pub use crate::engine::Engine;
 

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod attach;
+mod checks;
+mod damage;
 mod dirty;
 mod disk_errors;
 mod eras;

@@ -118,9 +118,10 @@ impl Link {
             Request::Discard { len, .. } | Request::WriteZeroes { len, .. } => {
                 (Kind::Write, (*len).min(2 * SMALL))
             }
-            Request::Read { len, .. } | Request::ReadSnapshot { len, .. } => {
-                (Kind::Read, u64::from(*len).min(types::MAX_IO))
-            }
+            Request::Repair { .. } | Request::MarkLost { .. } => (Kind::Write, types::BLOCK),
+            Request::Read { len, .. }
+            | Request::ReadSnapshot { len, .. }
+            | Request::Check { len, .. } => (Kind::Read, u64::from(*len).min(types::MAX_IO)),
             Request::Hash { len, .. } | Request::HashSnapshot { len, .. } => {
                 (Kind::Read, (*len).min(types::MAX_IO))
             }

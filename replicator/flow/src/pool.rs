@@ -64,7 +64,7 @@ impl PoolScheduler {
                 self.pacer.started(now, cost);
                 let compares = matches!(
                     submission.request,
-                    Request::Hash { .. } | Request::HashSnapshot { .. }
+                    Request::Hash { .. } | Request::HashSnapshot { .. } | Request::Check { .. }
                 );
                 if !compares && self.pacer.has_fast_commits(now) {
                     self.resyncs.charge(now, cost, RESYNC_RATE, Duration::ZERO);

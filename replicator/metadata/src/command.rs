@@ -460,6 +460,16 @@ pub enum Command {
     RecordBackup { volume: VolumeId, last_unix_ms: u64, due_unix_ms: Option<u64> },
     /// Records how far the engine of `epoch` has restored a backup into a volume that is being populated.
     RecordRestore { volume: VolumeId, epoch: Epoch, restore: Restore },
+    /// Adds `lost` to [`Volume::losses`], in place of the entries between the two byte offsets, where the
+    /// volume and all its snapshots have been checked.
+    RecordLoss {
+        volume: VolumeId,
+        checked_from: u64,
+        checked_to: u64,
+        lost: Vec<types::LostBlocks>,
+    },
+    /// Stops reporting the lost blocks of these snapshots of the volume.
+    AcceptLoss { volume: VolumeId, snapshots: BTreeSet<SnapshotId> },
 }
 
 impl Command {
@@ -469,6 +479,7 @@ impl Command {
     pub const fn since(&self) -> ClusterVersion {
         match self {
             Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
+            Self::RecordLoss { .. } | Self::AcceptLoss { .. } => ClusterVersion::INTEGRITY,
             _ => ClusterVersion::FIRST,
         }
     }

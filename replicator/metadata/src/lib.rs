@@ -21,6 +21,7 @@ mod group;
 mod history;
 mod index;
 mod key;
+mod loss;
 mod node;
 mod outcome;
 pub mod placement;
@@ -47,6 +48,7 @@ pub use group::{GroupSnapshot, MAX_GROUP_MEMBERS};
 pub use history::{Changes, History};
 pub use index::{SnapshotKey, VolumeKey, stateful_set};
 pub use key::WrappedKey;
+pub use loss::Losses;
 pub use node::{Location, MAX_POOLS, Node, NodeInfo, NodeStatus, PoolInfo};
 pub use outcome::{Done, NotGrown, Outcome, Refused};
 pub use state::{

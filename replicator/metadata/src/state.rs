@@ -8,6 +8,7 @@ use crate::generation::Lineage;
 use crate::group::GroupSnapshot;
 use crate::history::History;
 use crate::key::WrappedKey;
+use crate::loss::Losses;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
 use crate::table::{Shared, Table};
 use crate::version::ClusterVersion;
@@ -276,6 +277,8 @@ pub struct Volume {
     /// It stays when the restore is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
+    #[serde(default, skip_serializing_if = "Losses::is_empty")]
+    pub losses: Losses,
 }
 
 /// The return of a volume to one of its snapshots.

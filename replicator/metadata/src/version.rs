@@ -19,6 +19,8 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// That of release 0.3.0, which records backups and restores.
     pub const BACKUPS: Self = Self(2);
+    /// That of release 0.4.0.
+    pub const INTEGRITY: Self = Self(3);
 }
 
 impl Default for ClusterVersion {
@@ -54,7 +56,7 @@ pub struct UnsupportedVersion {
 
 impl Versions {
     /// Those of this build.
-    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(2) };
+    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(3) };
 
     #[must_use]
     pub fn contains(self, version: ClusterVersion) -> bool {

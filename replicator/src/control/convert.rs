@@ -119,6 +119,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         group: volume.constraints.group.clone().unwrap_or_default(),
         group_exclusive: volume.constraints.exclusive,
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
+        lost: state.lost_blocks(volume).map(|run| lost_blocks(state, run)).collect(),
         importing: volume.is_importing(),
         backup_unix_ms: volume.backups.unwrap_or_default().last_unix_ms,
         backup_due_unix_ms: volume.backups.unwrap_or_default().due_unix_ms,
@@ -248,6 +249,16 @@ pub(super) fn tasks(volume: VolumeId, status: &engine::Status) -> Vec<api::Task>
         .map(|m| task(api::TaskKind::Resync, m.node.0, m.progress.compared, m.progress.total));
     let scrub = status.compared.map(|done| task(api::TaskKind::Scrub, 0, done, status.size));
     resyncs.chain(scrub).collect()
+}
+
+pub(super) fn lost_blocks(state: &State, run: &types::LostBlocks) -> api::LostBlocks {
+    let snapshot = run.snapshot.and_then(|snapshot| state.snapshots.get(&snapshot));
+    api::LostBlocks {
+        snapshot_id: run.snapshot.map(|snapshot| snapshot.to_string()).unwrap_or_default(),
+        snapshot_name: snapshot.map(|snapshot| snapshot.name.clone()).unwrap_or_default(),
+        offset: run.offset,
+        blocks: run.blocks,
+    }
 }
 
 /// Converts a past CLOCK_BOOTTIME instant to Unix time.

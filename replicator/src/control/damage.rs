@@ -1,49 +1,95 @@
-//! Notices that tell a volume's owner about damaged blocks.
+//! Tells a volume's owner about damaged blocks, and records the lost ones in Raft
+//! (docs/decisions/0091-checks-and-lost-blocks.md).
 
-use client::api::Notice;
+use super::node::Node;
+use client::api::{EventKind, Notice};
+use core::ops::Range;
+use core::time::Duration;
 use data::DataEvent;
-use types::ErrorCode;
+use metadata::{ClusterVersion, Command, Losses};
+use types::{ErrorCode, LostBlocks, VolumeId};
 
-/// The notice for `event`, if it is about damage. The text has no counts, so that a steadily
-/// failing disk is deduplicated to one notice in ten minutes. The counts are in the node's events
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The notice for `event`, if it is about damage other than a loss. The text has no counts, so that a
+/// steadily failing disk is deduplicated to one notice in ten minutes. The counts are in the node's events
 /// and metrics.
 pub(super) fn notice(event: &DataEvent) -> Option<Notice> {
-    let (volume, reason, message) = match event {
-        DataEvent::Repaired { volume, unrepairable: 0, .. } => (
-            volume,
+    match event {
+        DataEvent::Repaired { volume, .. } => Some(warning(
+            *volume,
             ErrorCode::BlocksRepaired.name(),
             "Unreadable or corrupt blocks on one replica were rewritten from another; no data was lost. \
-                         If this recurs, a disk is failing: `holdfast events` names the replica",
-        ),
-        DataEvent::Repaired { volume, .. } => (
+             If this recurs, a disk is failing: `holdfast events` names the replica",
+        )),
+        DataEvent::ReplicasDiffer { volume, .. } => Some(warning(
+            *volume,
+            "ReplicasDiffer",
+            "The replicas differ in some blocks, and no checksum identifies the correct one. Have the application check its data",
+        )),
+        _ => None,
+    }
+}
+
+fn warning(volume: VolumeId, reason: &str, message: &str) -> Notice {
+    Notice {
+        volume_id: volume.to_string(),
+        reason: reason.into(),
+        message: message.into(),
+        warning: true,
+        ..Notice::default()
+    }
+}
+
+/// Reports the `lost` blocks of a volume, unless they are known. They are all that the volume and its
+/// snapshots have lost within the bytes `checked`, which may be none.
+///
+/// A report that cannot be committed is dropped. The blocks are found again when they are next read.
+pub(super) async fn record_loss(
+    node: &Node,
+    volume: VolumeId,
+    checked: Range<u64>,
+    lost: &[LostBlocks],
+) {
+    let state = node.meta.state();
+    let Some(record) = state.volumes.get(&volume) else { return };
+    let losses = state.losses_after(record, &checked, lost);
+    if losses.blocks.iter().eq(state.lost_blocks(record)) {
+        return;
+    }
+
+    let mut new = losses.blocks.difference(&record.losses.blocks);
+    if let Some(first) = new.next() {
+        let place = match first.snapshot.and_then(|snapshot| state.snapshots.get(&snapshot)) {
+            Some(snapshot) => format!("snapshot {}", snapshot.name),
+            None => "the volume".to_owned(),
+        };
+        let message = format!(
+            "no replica can read {} blocks of 4 KiB at byte {} of {place}; {} further places were found with it",
+            first.blocks,
+            first.offset,
+            new.count()
+        );
+        node.events.local(EventKind::BlocksLost, Some(volume), Some(record.epoch), &message);
+        node.events.report(warning(
             volume,
             "BlocksLost",
             "Some blocks are unreadable or corrupt on every replica, and reading them returns an I/O error. \
-             Restore the files that cannot be read from a backup",
-        ),
-        DataEvent::ReplicasDiffer { volume, .. } => (
-            volume,
-            "ReplicasDiffer",
-            "The replicas differ in some blocks, and no checksum identifies the correct one. Have the application check its data",
-        ),
-        _ => return None,
+             `holdfast why` lists them",
+        ));
+    }
+    if state.version < ClusterVersion::INTEGRITY {
+        return;
+    }
+
+    let listed = lost.iter().filter(|run| losses.blocks.contains(run)).take(Losses::MAX_LISTED);
+    let command = Command::RecordLoss {
+        volume,
+        checked_from: checked.start,
+        checked_to: checked.end,
+        lost: listed.copied().collect(),
     };
-    let (volume_id, reason, message) = (volume.to_string(), reason.into(), message.into());
-    Some(Notice { volume_id, reason, message, warning: true, ..Notice::default() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_loss_is_not_reported_as_a_repair_and_repairs_share_one_notice() {
-        let (volume, replica) = Default::default();
-        let of = |repaired, unrepairable| {
-            notice(&DataEvent::Repaired { volume, replica, repaired, unrepairable })
-        };
-        assert_eq!(of(1, 0), of(7, 0));
-        let reasons = [of(7, 0), of(7, 1)].map(|notice| notice.unwrap_or_default().reason);
-        assert_eq!(reasons, ["BlocksRepaired", "BlocksLost"]);
+    if let Err(error) = node.proposer.propose(command, COMMAND_TIMEOUT).await {
+        tracing::warn!(%volume, %error, "cannot record the lost blocks");
     }
 }

@@ -84,12 +84,14 @@ impl Export<'_> {
     }
 }
 
-/// Sends `regions` as they are stored, until the client disconnects.
+/// Sends `regions` as they are stored, until the client disconnects. Unless `list_lost` is set, a block that no
+/// replica can read is an error.
 pub(super) async fn send_regions(
     node: &Node,
     snapshot: SnapshotId,
     regions: Vec<u32>,
     bandwidth_limit: u64,
+    list_lost: bool,
     chunks: &Sender<Result<ImageChunk, Status>>,
 ) -> Result<(), Status> {
     let mut reader = SnapshotReader::new(node, snapshot);
@@ -97,7 +99,7 @@ pub(super) async fn send_regions(
         let began = Instant::now();
         let (data, unreadable) = reader.region(offset).await?;
         let interval = read_interval(bandwidth_limit, reader.is_pool_in_use, began.elapsed());
-        if let Some(at) = unreadable.first() {
+        if let Some(at) = unreadable.first().filter(|_| !list_lost) {
             return Err(Status::data_loss(format!(
                 "no replica that is up can read the block at byte {at}; run `holdfast status`"
             )));
@@ -107,7 +109,8 @@ pub(super) async fn send_regions(
             let _ = timeout(pause, chunks.closed()).await;
         }
         let data = data.as_slice().to_vec();
-        if chunks.send(Ok(ImageChunk { offset, crc32c: crc32c(&data), data })).await.is_err() {
+        let chunk = ImageChunk { offset, crc32c: crc32c(&data), data, lost_offsets: unreadable };
+        if chunks.send(Ok(chunk)).await.is_err() {
             break;
         }
     }

@@ -55,18 +55,20 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 tracing::warn!(node = %node.config.node, %replica, reason, "a replica failed");
                 tokio::spawn(report(node, replica, failure(replica, reason, rolled_back)));
             }
-            DataEvent::Repaired { volume, replica, repaired, unrepairable } => {
+            DataEvent::Repaired { volume, replica, blocks } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
-                let kind = if unrepairable > 0 {
-                    EventKind::BlocksLost
-                } else {
-                    EventKind::BlocksRepaired
-                };
                 let message = format!(
-                    "replica {replica}: {repaired} blocks of 4 KiB were unreadable or corrupt and \
-                     were rewritten from another replica, {unrepairable} are unreadable on every replica"
+                    "replica {replica}: {blocks} blocks of 4 KiB were unreadable or corrupt and \
+                     were rewritten from another replica"
                 );
-                node.events.local(kind, Some(volume), epoch, &message);
+                node.events.local(EventKind::BlocksRepaired, Some(volume), epoch, &message);
+            }
+            DataEvent::Checked { volume, region, lost } => {
+                let start = u64::from(region) * types::REGION;
+                let checked = start..start + types::REGION;
+                tokio::spawn(async move {
+                    super::damage::record_loss(&node, volume, checked, &lost).await
+                });
             }
             DataEvent::ReplicasDiffer { volume, blocks } => {
                 let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);

@@ -37,6 +37,7 @@ mod path_check;
 mod peer;
 mod pool_growth;
 mod pool_service;
+mod pool_shutdown;
 mod pool_tasks;
 mod propose;
 mod reconcile;
@@ -292,6 +293,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(attach::follow(Arc::clone(&node)));
     tasks.spawn(attach::guard(Arc::clone(&node)));
     tasks.spawn(attach::note_served(Arc::clone(&node)));
+    tasks.spawn(attach::patrol(Arc::clone(&node)));
     tasks.spawn(attach::release_dead(Arc::clone(&node)));
     let (resuming, _) = watch::channel(());
     for resumption in resumptions {
@@ -339,10 +341,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
                 node.filesystems.quiesce().await;
                 let hand_over = leader_transfer::hand_over_leadership(&node);
                 let (graceful, ..) =
-                    tokio::join!(graceful, hand_over, attach::detach_unpreserved(&node));
+                    tokio::join!(graceful, hand_over, attach::detach_unpreserved(&node), pool_shutdown::prepare(&node));
                 // Last, because from here on I/O waits for the next daemon.
                 heartbeat::announce_restart(&node).await;
                 attach::suspend_all(&node).await;
+                pool_shutdown::finish(&node).await;
                 graceful
             };
             tokio::select! {

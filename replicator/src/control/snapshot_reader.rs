@@ -1,6 +1,7 @@
 //! Reads a snapshot from the data ports of its replicas, one request at a time. A snapshot never
 //! changes, so this needs no engine, and any replica can take over at any point.
 
+use super::damage;
 use super::data_stream::DataStream;
 use super::node::Node;
 use core::time::Duration;
@@ -11,7 +12,8 @@ use std::io;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use types::{
-    BLOCK, Buf, BufMut, Epoch, ErrorCode, NodeId, REGION, ReplicaId, SnapshotId, VolumeId, crc32c,
+    BLOCK, Buf, BufMut, Epoch, ErrorCode, LostBlocks, NodeId, REGION, ReplicaId, SnapshotId,
+    VolumeId, crc32c,
 };
 use wire::{Frame, Hello, Reply, Request, Role, WireError};
 
@@ -85,6 +87,14 @@ impl<'n> SnapshotReader<'n> {
                 Err(status) if status.code() == Code::DataLoss => unreadable.push(at),
                 Err(status) => return Err(status),
             }
+        }
+        let record = self.record()?;
+        let state = self.node.meta.state();
+        // A replica that is down may still have the blocks.
+        let in_sync = state.volumes.get(&record.volume).map_or(0, |volume| volume.isr.len());
+        if readable_replicas(&state, &record).count() >= in_sync {
+            let lost = LostBlocks::at(Some(self.snapshot), &unreadable);
+            damage::record_loss(self.node, record.volume, 0..0, &lost).await;
         }
         Ok((data.freeze(), unreadable))
     }

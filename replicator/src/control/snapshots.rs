@@ -112,6 +112,19 @@ async fn attempt(
     }
 }
 
+/// Whether an internal attachment is rebuilding a replica. Its engine then takes the snapshot, because a new
+/// one would have to start the rebuild over. A node of release 0.3.0 would refuse that.
+fn is_rebuilt_offline(state: &metadata::State, volume: VolumeId) -> bool {
+    let is_rebuilt = |record: &metadata::Volume| {
+        let is_active = matches!(record.attachment, metadata::Attachment::Attached { .. });
+        let mut targets =
+            record.replicas.values().filter(|replica| !record.isr.contains(&replica.replica));
+        record.internal && is_active && targets.any(|replica| !state.is_unavailable(replica))
+    };
+    state.version >= metadata::ClusterVersion::INTEGRITY
+        && state.volumes.get(&volume).is_some_and(is_rebuilt)
+}
+
 /// Sends one request, without retries, to the node that can take the snapshot.
 async fn request_snapshot(
     node: &Arc<Node>,
@@ -119,7 +132,9 @@ async fn request_snapshot(
     snapshot: SnapshotId,
     coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
-    attach::reclaim(node, volume).await;
+    if !is_rebuilt_offline(&node.meta.state(), volume) {
+        attach::reclaim(node, volume).await;
+    }
     let state = node.meta.state();
     let record = state.volumes.get(&volume);
     if let Some(message) = record.and_then(|record| attached_node_is_down(&state, record)) {

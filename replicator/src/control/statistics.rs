@@ -31,6 +31,23 @@ pub(super) async fn describe(node: &Node, Entry { disk, pool }: &Entry) -> api::
     }
 }
 
+/// The volumes whose in-sync replica on this node has unverified blocks, with the bytes of their regions.
+pub(super) async fn unverified(node: &Node) -> BTreeMap<VolumeId, u64> {
+    let mut volumes = BTreeMap::new();
+    for disk in node.disks.all() {
+        let replicas = disk.data.unverified().await.unwrap_or_default();
+        let state = node.meta.state();
+        for (replica, bytes) in replicas {
+            if let Some((record, _)) =
+                state.replica(replica).filter(|(record, _)| record.isr.contains(&replica))
+            {
+                volumes.insert(record.volume, bytes);
+            }
+        }
+    }
+    volumes
+}
+
 async fn pool(
     node: &Node,
     entry: &Entry,

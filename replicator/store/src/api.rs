@@ -103,6 +103,11 @@ pub enum Admin {
         /// Like [`crate::OpenOptions::preallocated`], for the added space.
         preallocated: bool,
     },
+    /// Writes all checksums to the disk, so that a [`Self::Shutdown`] has little left to do.
+    WriteBack,
+    /// Ends all sessions permanently, and makes all data and checksums durable. When the pool is next
+    /// opened, no checksum is distrusted.
+    Shutdown,
     /// Expands a replica (R25).
     ResizeReplica {
         replica: ReplicaId,

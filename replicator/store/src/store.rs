@@ -222,11 +222,16 @@ impl Store {
         self.pool.verifies(offset, read)
     }
 
-    /// Bytes whose checksums are unknown, because their regions were marked as being written when
-    /// the pool was last open (R17). The number is exact only right after opening.
+    /// The replicas in which a crash has left blocks without a trusted checksum, each with the bytes of the
+    /// regions that an engine has yet to check.
     #[must_use]
-    pub fn unverified_bytes(&self) -> u64 {
-        self.pool.unverified_bytes()
+    pub fn unverified(&self) -> Vec<(ReplicaId, u64)> {
+        let state = self.pool.state();
+        self.pool
+            .unverified()
+            .bytes()
+            .map(|(index, bytes)| (state[index].attrs().replica, bytes))
+            .collect()
     }
 
     #[must_use]

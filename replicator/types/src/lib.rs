@@ -11,6 +11,7 @@ mod error;
 mod error_code;
 mod id;
 mod isr_mark;
+mod lost;
 pub mod plant;
 mod process;
 mod quantity;
@@ -28,6 +29,7 @@ pub use id::{
     ReplicaId, SnapshotId, VolumeId,
 };
 pub use isr_mark::IsrMark;
+pub use lost::LostBlocks;
 pub use process::{InSync, Process};
 pub use quantity::{ParseSizeError, format_size, parse_size};
 pub use time::Instant;

@@ -320,14 +320,15 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
         kind::REGIONS => {
             ("multiples of 4 up to 1048576", |len| len <= MAX_PAYLOAD && len.is_multiple_of(4))
         }
-        kind::HASHES => ("multiples of 16 up to 1048576", |len| {
+        kind::HASHES | kind::BLOCKS => ("multiples of 16 up to 1048576", |len| {
             len <= MAX_PAYLOAD && len.is_multiple_of(HASH_LEN)
         }),
         kind::DIRTY_BITMAP => ("multiples of 12 up to 1048576", |len| {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
-        kind::CHANGED => ("32", |len| len == 2 * SNAPSHOT_LEN),
+        kind::CHANGED | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
+        kind::REPAIR => ("4112", |len| len == types::BLOCK as usize + SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
         kind::SNAPSHOT | kind::REVERT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
             ("16", |len| len == SNAPSHOT_LEN)
@@ -356,16 +357,16 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::REVERT => {
+        kind::SEAL..=kind::UNVERIFIED => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
             Ok(Frame::Request { seq: fields.seq, request: decode_request(fields, payload)? })
         }
-        kind::SEALED..=kind::PONG => {
+        kind::SEALED..=kind::BLOCKS => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 21, 64 to 72, 128")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 28, 64 to 73, 128")),
     }
 }
 
@@ -399,6 +400,11 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
     let era = Era(fields.era);
     let narrow =
         |field, value| u32::try_from(value).map_err(|_| refuse(fields, field, value, "32 bits"));
+    // The id at byte `at` of the payload, if this bit says that there is one.
+    let flagged = |bit: u8, at| {
+        (fields.small >> bit & 1 != 0)
+            .then(|| SnapshotId::from_bytes(id_at(payload.as_slice(), at)))
+    };
     Ok(match fields.kind {
         kind::SEAL => Request::Seal,
         kind::WRITE => {
@@ -443,6 +449,20 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             count: narrow("region count", fields.a)?,
             first: narrow("first region", fields.b)?,
         },
+        kind::CHECK => Request::Check {
+            snapshot: flagged(0, 0),
+            base: flagged(1, SNAPSHOT_LEN),
+            offset: fields.a,
+            len: narrow("length", fields.b)?,
+            trust: fields.small & 4 != 0,
+        },
+        kind::REPAIR => Request::Repair {
+            snapshot: flagged(0, types::BLOCK as usize),
+            offset: fields.a,
+            data: payload.slice(0..types::BLOCK as usize),
+        },
+        kind::MARK_LOST => Request::MarkLost { offset: fields.a, era },
+        kind::UNVERIFIED => Request::Unverified { first: narrow("first region", fields.b)? },
         _ => Request::Close { clean: fields.small != 0 },
     })
 }
@@ -465,6 +485,8 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                 same_boot: fields.small & 1 != 0,
                 write_back: fields.small & 4 != 0,
                 clean: fields.small & 2 != 0,
+                checks: fields.small & 8 != 0,
+                unverified: fields.small & 16 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
             })
         }
@@ -485,6 +507,10 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
             let hashes = payload.as_slice().chunks_exact(HASH_LEN);
             Reply::Hashes(hashes.map(|chunk| u128::from_le_bytes(id_at(chunk, 0))).collect())
         }
+        kind::BLOCKS => Reply::Blocks(
+            crate::blocks::decode(payload.as_slice())
+                .map_err(|state| refuse(fields, "block state", state.into(), "0 to 4"))?,
+        ),
         kind::HELD => Reply::Snapshots(
             payload
                 .as_slice()

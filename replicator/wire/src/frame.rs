@@ -73,6 +73,10 @@ pub(crate) mod kind {
     pub const ORDERED_FLUSH: u8 = 22;
     pub const CHANGED: u8 = 23;
     pub const REVERT: u8 = 24;
+    pub const CHECK: u8 = 25;
+    pub const REPAIR: u8 = 26;
+    pub const MARK_LOST: u8 = 27;
+    pub const UNVERIFIED: u8 = 28;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -82,6 +86,7 @@ pub(crate) mod kind {
     pub const HELD: u8 = 70;
     pub const DIRTY_BITMAP: u8 = 71;
     pub const PONG: u8 = 72;
+    pub const BLOCKS: u8 = 73;
     /// Acknowledges `a` markers. It is consumed by the decoder.
     pub const ACK: u8 = 127;
     pub const PROBE: u8 = 128;
@@ -339,6 +344,27 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             Fields { kind: kind::CHANGED, b: u64::from(*first), ..none },
             Some(Buf::copy_of([*snapshot.as_bytes(), *base.as_bytes()].as_flattened())),
         ),
+        Request::Check { snapshot, base, offset, len, trust } => {
+            let small = u8::from(snapshot.is_some())
+                | u8::from(base.is_some()) << 1
+                | u8::from(*trust) << 2;
+            let ids = [snapshot, base].map(|id| *id.unwrap_or_default().as_bytes());
+            let fields =
+                Fields { kind: kind::CHECK, small, a: *offset, b: u64::from(*len), ..none };
+            (fields, Some(Buf::copy_of(ids.as_flattened())))
+        }
+        Request::Repair { snapshot, offset, data } => {
+            // The data come first, so that they stay aligned.
+            let payload = [data.as_slice(), snapshot.unwrap_or_default().as_bytes()].concat();
+            let small = u8::from(snapshot.is_some());
+            (Fields { kind: kind::REPAIR, small, a: *offset, ..none }, Some(Buf::copy_of(&payload)))
+        }
+        Request::MarkLost { offset, era } => {
+            (Fields { kind: kind::MARK_LOST, a: *offset, era: era.0, ..none }, None)
+        }
+        Request::Unverified { first } => {
+            (Fields { kind: kind::UNVERIFIED, b: u64::from(*first), ..none }, None)
+        }
         Request::Allocated { snapshot, first, count } => (
             Fields { kind: kind::ALLOCATED, a: u64::from(*count), b: u64::from(*first), ..none },
             snapshot.map(|snapshot| Buf::copy_of(snapshot.as_bytes())),
@@ -357,7 +383,9 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
             let small = u8::from(info.same_boot)
                 | u8::from(info.clean) << 1
-                | u8::from(info.write_back) << 2;
+                | u8::from(info.write_back) << 2
+                | u8::from(info.checks) << 3
+                | u8::from(info.unverified) << 4;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))
@@ -390,6 +418,9 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
                 chunk.copy_from_slice(&hash.to_le_bytes());
             }
             (Fields { kind: kind::HASHES, ..none }, Some(payload.freeze()))
+        }
+        Reply::Blocks(blocks) => {
+            (Fields { kind: kind::BLOCKS, ..none }, Some(crate::blocks::encode(blocks)))
         }
         Reply::Snapshots(held) => {
             let mut payload = BufMut::with_len(held.len() * HELD_LEN);

@@ -4,13 +4,16 @@
 //! messages, without a socket. It does no I/O, and it validates every length before using it.
 #![forbid(unsafe_code)]
 
+mod blocks;
 mod decode;
 mod frame;
 mod message;
 
 pub use decode::{DecodeError, Decoder, Feedback, Receive};
 pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, Signals, acknowledgement, encode};
-pub use message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
+pub use message::{
+    Block, Digest, Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError,
+};
 
 /// The protocol versions of this build, which every frame header names. A connection uses the newest
 /// that both ends support ([`Decoder::version`]).

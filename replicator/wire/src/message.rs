@@ -117,7 +117,7 @@ pub enum Request {
     },
     /// Returns the [`types::content_hash`] of each 64 KiB block of a range, keyed with the instance
     /// in the session's [`Hello`]. Each bound must be a multiple of 64 KiB or the end of the
-    /// volume.
+    /// volume. Unverified blocks are trusted from now on, because the sender is comparing them.
     Hash {
         offset: u64,
         /// At most 64 MiB.
@@ -163,6 +163,31 @@ pub enum Request {
     },
     /// Like [`Request::Allocated`], for the regions of `snapshot` that may differ from `base`.
     Changed { base: SnapshotId, snapshot: SnapshotId, first: u32 },
+    /// Reads a range and reports the state of each block in a [`Reply::Blocks`]. Damage does not fail
+    /// the request. This and the next three requests need [`SealInfo::checks`].
+    Check {
+        /// `None` for the current content, to which no write may be in flight in this range.
+        snapshot: Option<SnapshotId>,
+        /// Blocks that are shared with this snapshot are not read.
+        base: Option<SnapshotId>,
+        offset: u64,
+        /// The range must lie within one region.
+        len: u32,
+        /// Whether unverified blocks are known to be right, so that their checksums are trusted from
+        /// now on.
+        trust: bool,
+    },
+    /// Overwrites one damaged or unverified block in place, for all snapshots and clones that share it.
+    /// It does nothing if the block is verified, and is refused if `data` contradicts a trusted checksum.
+    /// It therefore changes no content, and belongs to no era.
+    Repair { snapshot: Option<SnapshotId>, offset: u64, data: Buf },
+    /// Like a write of one block, after which reads of that block fail until it is overwritten.
+    MarkLost { offset: u64, era: Era },
+    /// Lists the regions that have had no [`Request::Check`] since a crash made their checksums unknown.
+    Unverified {
+        /// The region index to start at.
+        first: u32,
+    },
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {
         /// All acknowledged writes are flushed and the last era is closed on all ISR members, so
@@ -185,6 +210,10 @@ pub struct SealInfo {
     pub clean: bool,
     /// [`IsrMark::write_back`] of the replica's mark.
     pub write_back: bool,
+    /// Whether the replica supports [`Request::Check`], which those of 0.3.0 do not.
+    pub checks: bool,
+    /// Whether [`Request::Unverified`] would list any region.
+    pub unverified: bool,
     /// Size of the replica in bytes.
     pub size: u64,
     /// The boot id of the replica's host.
@@ -215,11 +244,60 @@ pub struct StoredSnapshot {
     pub size: u64,
 }
 
+/// The content of a block, for comparing it with another replica's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Digest {
+    /// CRC32C, as in the checksum table.
+    pub crc: u32,
+    /// Part of its [`types::content_hash`], keyed as for [`Request::Hash`].
+    pub hash: u64,
+}
+
+impl Digest {
+    /// That of a block of zeros, whether it is allocated or not.
+    pub const ZEROS: Self = Self { crc: 0x98f9_4189, hash: 0 };
+}
+
+/// What a [`Request::Check`] has found in a block of 4 KiB.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Block {
+    /// It was not read, because it is the same as in the base. Without a base, it is unallocated.
+    Shared,
+    /// It matches its checksum.
+    Verified(Digest),
+    /// It is readable, but has no trusted checksum.
+    Unverified(Digest),
+    /// It is unreadable, or does not match its checksum.
+    Damaged {
+        /// The CRC32C that it should have, if that is known. Never 0.
+        expected: Option<u32>,
+    },
+    /// It is marked as lost.
+    Lost,
+}
+
+impl Block {
+    /// The block's content, if a read would return it.
+    #[must_use]
+    pub const fn digest(self) -> Option<Digest> {
+        match self {
+            Self::Verified(digest) | Self::Unverified(digest) => Some(digest),
+            Self::Shared | Self::Damaged { .. } | Self::Lost => None,
+        }
+    }
+}
+
 impl Request {
     /// Whether the request may change the replica's data.
     #[must_use]
     pub const fn is_change(&self) -> bool {
-        matches!(self, Self::Write { .. } | Self::Discard { .. } | Self::WriteZeroes { .. })
+        matches!(
+            self,
+            Self::Write { .. }
+                | Self::Discard { .. }
+                | Self::WriteZeroes { .. }
+                | Self::MarkLost { .. }
+        )
     }
 
     /// Whether the request only reads. A disk error on such a request does not fail the replica
@@ -234,6 +312,7 @@ impl Request {
                 | Self::Dirty { .. }
                 | Self::ReadSnapshot { .. }
                 | Self::HashSnapshot { .. }
+                | Self::Check { .. }
         )
     }
 }
@@ -258,7 +337,8 @@ pub enum Reply {
         /// CRC32C of `data`.
         crc: u32,
     },
-    /// To [`Request::Intents`], [`Request::Allocated`] and [`Request::Changed`].
+    /// To [`Request::Intents`], [`Request::Allocated`], [`Request::Changed`] and
+    /// [`Request::Unverified`].
     Regions {
         /// Region indices, ascending.
         regions: Vec<u32>,
@@ -278,6 +358,8 @@ pub enum Reply {
     },
     /// To [`Request::Hash`]: one hash per 64 KiB block. The last block may be shorter.
     Hashes(Vec<u128>),
+    /// To [`Request::Check`]: one entry per block, or none if all are [`Block::Shared`].
+    Blocks(Vec<Block>),
     /// To [`Request::Snapshots`], oldest first.
     Snapshots(Vec<StoredSnapshot>),
     /// The request failed.

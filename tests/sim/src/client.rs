@@ -476,7 +476,7 @@ impl World {
     ) {
         for client in &mut self.clients {
             if client.node == n && self.checks.volumes[client.volume] == id {
-                client.compared = Some(result);
+                client.compared = Some(result.clone());
             }
         }
     }

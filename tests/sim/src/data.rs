@@ -462,8 +462,10 @@ impl World {
             EngineOutput::Send { link, seq, request, background } => {
                 let end = volume.links.get(&link).copied();
                 let probes = volume.disconnected || !volume.engine.is_active();
-                let lags = matches!(request, Request::Read { .. }) && !background && volume.engine.has_unreplicated_writes();
-volume.eras.sent(link, seq, &request, background);
+                let lags = matches!(request, Request::Read { .. })
+                    && !background
+                    && volume.engine.has_unreplicated_writes();
+                volume.eras.sent(link, seq, &request, background);
                 if matches!(request, Request::Read { .. })
                     && let Some((replica, _)) = volume.replicas.get(&link).copied()
                 {
@@ -474,7 +476,9 @@ volume.eras.sent(link, seq, &request, background);
                         self.check_era(n, id, epoch, era);
                         self.trigger(Trigger::EraClosing);
                     }
-                    Request::Snapshot { .. } | Request::Revert { .. } => self.trigger(Trigger::Snapshotting),
+                    Request::Snapshot { .. } | Request::Revert { .. } => {
+                        self.trigger(Trigger::Snapshotting)
+                    }
                     Request::Ping if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)
@@ -490,9 +494,17 @@ volume.eras.sent(link, seq, &request, background);
                 }
                 match end {
                     // A transient error sends the read to a replica that may lack a write (R28).
-Some(LinkEnd::Local(session)) if lags && !self.healing && self.rng.one_in(4) => {
-self.store_reply(n, session, seq, Reply::Failed(WireError::Disk { errno: crate::disk::EIO })); }
-Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
+                    Some(LinkEnd::Local(session))
+                        if lags && !self.healing && self.rng.one_in(4) =>
+                    {
+                        self.store_reply(
+                            n,
+                            session,
+                            seq,
+                            Reply::Failed(WireError::Disk { errno: crate::disk::EIO }),
+                        );
+                    }
+                    Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
                     Some(LinkEnd::Remote(conn)) => {
                         let frame = Frame::Request { seq, request };
                         self.send_item(conn, 0, Item::Frame(Box::new(frame)));
@@ -513,7 +525,9 @@ Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
             EngineOutput::Activate { isr } => {
                 self.note(|| format!("node {} epoch {epoch}: sealed, ISR' {isr:?}", n + 1));
                 let now = self.now;
-                self.check_left_out(n, id, epoch, |replica| isr.iter().all(|m| m.replica != *replica));
+                self.check_left_out(n, id, epoch, |replica| {
+                    isr.iter().all(|m| m.replica != *replica)
+                });
                 self.checks.isr.reconciled(id, epoch, now);
                 self.engine_started(n, id, Ok(isr));
             }
@@ -529,9 +543,10 @@ Some(LinkEnd::Local(session)) => self.request(n, session, seq, request),
                 self.propose_isr(n, id, epoch, ticket, version, change);
             }
             EngineOutput::Resynced { replica, progress } => {
-if !volume.eras.has_synced_copies(replica) {
-return self.violation(format!("isr: {replica} is about to join without a flush"));
-}
+                if !volume.eras.has_synced_copies(replica) {
+                    return self
+                        .violation(format!("isr: {replica} is about to join without a flush"));
+                }
                 self.counters.count(Counter::Resyncs, 1);
                 let now = self.now;
                 self.checks.isr.resynced(replica, now);
@@ -542,22 +557,29 @@ return self.violation(format!("isr: {replica} is about to join without a flush")
             EngineOutput::ReplicaFailed { replica, reason, rolled_back } => {
                 self.replica_failed(n, replica, reason, rolled_back);
             }
-            EngineOutput::Repaired { replica, repaired, unrepairable } => self.note(|| {
+            EngineOutput::Checked { region, lost } => {
+                self.note(|| {
+                    format!("node {} epoch {epoch}: lost in region {region}: {lost:?}", n + 1)
+                });
+            }
+            EngineOutput::Repaired { replica, blocks } => self.note(|| {
                 let node = n + 1;
-                format!("node {node} epoch {epoch}: {replica}: {repaired} blocks repaired, {unrepairable} not")
+                format!("node {node} epoch {epoch}: {replica}: {blocks} blocks repaired")
             }),
             EngineOutput::ReplicasDiffer { blocks } => {
                 self.note(|| format!("node {} epoch {epoch}: {blocks} blocks differ", n + 1));
             }
             EngineOutput::Snapshot { ticket, result } => self.snapshot_taken(n, id, ticket, result),
-EngineOutput::AtBarrier { ticket, barrier } => self.at_barrier(n, ticket, barrier),
+            EngineOutput::AtBarrier { ticket, barrier } => self.at_barrier(n, ticket, barrier),
             EngineOutput::Reverted { result, .. } => {
                 self.note(|| format!("node {} epoch {epoch}: reverted: {result:?}", n + 1));
                 self.reverted(n, id, epoch, result.is_ok());
             }
             EngineOutput::Compared { ticket, result } => self.compared(n, id, ticket, result),
             EngineOutput::SpaceWait { waiting } => {
-                self.note(|| format!("node {} epoch {epoch}: waiting for free space: {waiting:?}", n + 1));
+                self.note(|| {
+                    format!("node {} epoch {epoch}: waiting for free space: {waiting:?}", n + 1)
+                });
             }
             EngineOutput::Paused => self.counters.count(Counter::Pauses, 1),
             EngineOutput::Failed { reason } => {

@@ -343,7 +343,7 @@ impl World {
     pub(crate) fn compare(&mut self, client: usize) {
         self.clients[client].compared = None;
         let (n, id) = (self.clients[client].node, self.checks.volumes[self.clients[client].volume]);
-        self.engine_command(n, id, EngineInput::Compare { ticket: 1 });
+        self.engine_command(n, id, EngineInput::Compare { ticket: 1, bytes: 0..u64::MAX });
     }
 
     /// Evicts the pods of node `n`.

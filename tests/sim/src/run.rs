@@ -503,7 +503,7 @@ impl World {
                     self.run_until(self.now + SEC);
                 }
             }
-            result = self.clients[client].compared;
+            result = self.clients[client].compared.clone();
             if !self.checks.violations.is_empty() || matches!(result, Some(Some(_))) {
                 break;
             }

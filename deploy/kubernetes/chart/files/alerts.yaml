@@ -25,11 +25,11 @@ groups:
       summary: A request to volume {{ $labels.volume }} has waited for more than 30 s.
       description: A pool is probably full; the claim's Events name it. Free space in that pool before the volume fails.
   - alert: HoldfastVolumeDataLost
-    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_unrepairable_bytes_total) > 0
+    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_lost_bytes) > 0
     labels: {severity: critical}
     annotations:
       summary: Volume {{ $labels.volume }} has blocks that are damaged on every replica.
-      description: Reads of these blocks fail. Restore the affected files from a backup, and check the disks.
+      description: Reads of these blocks fail. `holdfast why` lists them. Restore them from a backup, or accept the loss.
   - alert: HoldfastVolumeReplicasDiffer
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_differing_bytes_total) > 0
     labels: {severity: critical}

@@ -148,9 +148,10 @@ impl Volumes {
         &mut self,
         cx: &mut Context,
         id: VolumeId,
+        bytes: core::ops::Range<u64>,
         answer: Answer<CompareResult>,
     ) {
-        let input = |ticket| Input::Compare { ticket };
+        let input = |ticket| Input::Compare { ticket, bytes };
         self.start_job(cx, id, |pending| &mut pending.compares, answer, input);
     }
 
@@ -188,6 +189,18 @@ impl Volumes {
         answer: Answer<BlockResult>,
     ) {
         let input = |ticket| Input::Io { id: IoId(CONTROL_IO | ticket), op };
+        self.start_job(cx, id, |pending| &mut pending.ios, answer, input);
+    }
+
+    pub(crate) fn lost(
+        &mut self,
+        cx: &mut Context,
+        id: VolumeId,
+        offset: u64,
+        action: engine::LostAction,
+        answer: Answer<BlockResult>,
+    ) {
+        let input = |ticket| Input::Lost { id: IoId(CONTROL_IO | ticket), offset, action };
         self.start_job(cx, id, |pending| &mut pending.ios, answer, input);
     }
 
@@ -392,10 +405,11 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                 warn!(%volume, %epoch, %replica, reason, "a replica failed");
                 cx.report(DataEvent::ReplicaFailed { replica, reason, rolled_back });
             }
-            Output::Repaired { replica, repaired, unrepairable } => {
-                warn!(%volume, %epoch, %replica, repaired, unrepairable, "found corrupt or unreadable blocks");
-                cx.report(DataEvent::Repaired { volume, replica, repaired, unrepairable });
+            Output::Repaired { replica, blocks } => {
+                warn!(%volume, %epoch, %replica, blocks, "repaired corrupt or unreadable blocks");
+                cx.report(DataEvent::Repaired { volume, replica, blocks });
             }
+            Output::Checked { region, lost } => cx.report(DataEvent::Checked { volume, region, lost }),
             Output::ReplicasDiffer { blocks } => {
                 warn!(%volume, %epoch, blocks, "in-sync replicas differ");
                 cx.report(DataEvent::ReplicasDiffer { volume, blocks });

@@ -85,7 +85,9 @@ impl Share {
 fn length(request: &Request) -> u64 {
     match request {
         Request::Write { data, .. } => data.len() as u64,
-        Request::Read { len, .. } | Request::ReadSnapshot { len, .. } => u64::from(*len),
+        Request::Read { len, .. }
+        | Request::ReadSnapshot { len, .. }
+        | Request::Check { len, .. } => u64::from(*len),
         Request::Hash { len, .. }
         | Request::HashSnapshot { len, .. }
         | Request::WriteZeroes { len, .. } => *len,

@@ -2,6 +2,7 @@
 //! does not know which part handles it.
 
 use super::purpose::{Io, Job, LockOwner, Purpose, Requester};
+use core::ops::Range;
 use types::{BlockResult, EraStamp, IoError, SnapshotId};
 use wire::{Reply, Request, WireError};
 
@@ -47,15 +48,17 @@ pub enum Event {
 
     /// A job must be aborted, because one of its steps has taken too long.
     JobOverdue(Job),
-    /// A member could not read part of the `len` bytes at `offset`.
-    Unreadable { member: usize, offset: u64, len: u64, waiter: Waiter },
-    /// A repair will end before it has covered its range.
-    RepairCutShort(Waiter),
-    /// A repair has released its range. The counts are 4 KiB blocks.
-    RepairEnded { waiter: Waiter, repaired: u64, unrepairable: u64 },
+    /// A member could not read part of these bytes.
+    Damaged(Range<u64>),
+    /// No member could read all of these bytes for the read with this sequence number.
+    Unreadable(Range<u64>, u64),
+    /// The read with this sequence number can be repeated.
+    RepairEnded(u64),
 
-    /// Writes are about to be held back for a snapshot.
-    SnapshotBegins,
+    /// Writes are being held back for a snapshot. Every later write has a higher stamp than this one.
+    SnapshotBegins(EraStamp),
+    /// Writes are being held back for a revert.
+    RevertBegins,
     /// All required members have the snapshot. Every later write has a higher stamp than this one.
     SnapshotTaken(SnapshotId, EraStamp),
     /// Writes are no longer held back.
@@ -104,14 +107,4 @@ impl Answer {
 /// unreadable.
 pub fn is_unreadable(error: &WireError) -> bool {
     matches!(error, WireError::Checksum { .. } | WireError::Disk { .. })
-}
-
-/// The operation that is waiting for a repair.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiter {
-    None,
-    /// The comparison with this ticket.
-    Scan(u64),
-    /// The read with this sequence number.
-    Read(u64),
 }

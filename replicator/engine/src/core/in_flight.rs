@@ -201,7 +201,8 @@ impl InFlightRequest {
         self.era = Some(current);
         if let Request::Write { era, .. }
         | Request::Discard { era, .. }
-        | Request::WriteZeroes { era, .. } = &mut self.request
+        | Request::WriteZeroes { era, .. }
+        | Request::MarkLost { era, .. } = &mut self.request
         {
             *era = current;
         }

@@ -5,6 +5,7 @@ use super::mask::Mask;
 use super::member::{Link, Member};
 use super::purpose::Purpose;
 use super::state::Core;
+use super::unverified::Unverified;
 use crate::api::{LinkId, Output};
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -69,6 +70,8 @@ impl Core {
         member.link = Link::Up { id };
         (member.failures, member.silent) = (0, false);
         (member.stalled_since, member.late_since) = (None, None);
+        member.unverified =
+            if info.unverified { Unverified::Unlisted } else { Unverified::default() };
         let before = member.info.replace(info);
         if let Some(before) = before
             && info.last_closed < before.last_closed

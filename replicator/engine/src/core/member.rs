@@ -1,6 +1,7 @@
 //! The engine's view of one replica: its link, its replication state and its lease.
 
 use super::deferred::Deferred;
+use super::unverified::Unverified;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
@@ -99,6 +100,7 @@ pub struct Member {
     /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
     /// index may be reused.
     pub removed: bool,
+    pub unverified: Unverified,
     /// Up to which total demand of all writes it has reported free space.
     pub(super) space_limit: u64,
     pub(super) deferred: Deferred,
@@ -125,6 +127,7 @@ impl Member {
             silent: false,
             broken: false,
             removed: false,
+            unverified: Unverified::default(),
             space_limit: 0,
             deferred: Deferred::default(),
         }
@@ -151,6 +154,11 @@ impl Member {
     /// Whether the replica has answered a seal of this engine.
     pub fn has_sealed(&self) -> bool {
         self.info.is_some()
+    }
+
+    /// Whether it understands [`wire::Request::Check`]. During an upgrade from 0.3.0, it may not.
+    pub fn supports_checks(&self) -> bool {
+        self.info.is_some_and(|info| info.checks)
     }
 
     pub fn is_local(&self) -> bool {

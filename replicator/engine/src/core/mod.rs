@@ -26,14 +26,16 @@ mod requests;
 mod state;
 mod transitions;
 mod unreplicated;
+mod unverified;
 mod write_back;
 
 pub use bus::{Bus, Context};
 pub use era::WRITE_BACK_TIMEOUT;
-pub use event::{Answer, Event, Outcome, Waiter, is_unreadable};
+pub use event::{Answer, Event, Outcome, is_unreadable};
 pub use in_flight::InFlightRequest;
 pub use links::Admission;
 pub use mask::{MAX_MEMBERS, Mask};
 pub use member::{Join, Lacks, Link, Member, MemberState};
 pub use purpose::{Io, Job, Kind, LockOwner, Purpose, Requester, ResyncStep, StopStep};
 pub use state::{Core, Phase};
+pub use unverified::Unverified;

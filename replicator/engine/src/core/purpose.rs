@@ -41,7 +41,9 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
     Copy(u64),
-    Compare(u64),
+    /// A check that searches for damage.
+    Scan(u64),
+    /// A check of a region that is known to be damaged.
     Repair(u64),
 }
 
@@ -106,6 +108,8 @@ pub enum Purpose {
         step: ResyncStep,
     },
     Job(Job),
+    /// Lists one page of a member's unverified regions.
+    Unverified,
     /// Reads the old data from a member that was out of space, to restore it on those that
     /// completed the write.
     RollbackRead {
@@ -124,6 +128,6 @@ pub enum Purpose {
 impl Purpose {
     /// Whether the request may yield to others (R21). A repair may not, because a read waits for it.
     pub fn is_background(self) -> bool {
-        matches!(self, Self::Job(Job::Copy(_) | Job::Compare(_)))
+        matches!(self, Self::Job(Job::Copy(_) | Job::Scan(_)))
     }
 }

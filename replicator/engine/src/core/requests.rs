@@ -122,15 +122,16 @@ impl Core {
         EraStamp { epoch: self.config().epoch, era: self.eras.previous() }
     }
 
-    /// Returns the era for a write, and keeps it from being closed until [`Self::leave_era`] (R18).
-    pub fn enter_era(&mut self) -> Era {
-        self.eras.launched()
-    }
-
+    /// Records that a mutation of `era` has finished on all replicas (R18).
     #[inline]
-    pub fn leave_era(&mut self, era: Era) {
+    pub(super) fn leave_era(&mut self, era: Era) {
         let next = self.eras.finished(era, &self.members);
         self.continue_era_close(next);
+    }
+
+    /// Ensures that the era is closed even without a write, because that stores the members' checksums.
+    pub fn checksums_changed(&mut self) {
+        self.eras.mark_dirty();
     }
 
     pub fn is_closing_era(&self) -> bool {

@@ -61,6 +61,8 @@ pub struct Core {
     /// The writes that the flush of the era being closed covers.
     era_flush_covers: u64,
     holds_writes: bool,
+    /// Whether the writes are held for a revert.
+    reverting: bool,
     /// Whether the volume's settings allow write-back (R28).
     write_back: bool,
     /// Whether the user has flushed a write, and so knows that the device has a volatile cache.
@@ -100,6 +102,7 @@ impl Core {
             flushed_writes: 0,
             era_flush_covers: 0,
             holds_writes: false,
+            reverting: false,
             write_back: false,
             user_flushes: false,
             unreplicated: Unreplicated::default(),
@@ -211,12 +214,19 @@ impl Core {
         self.holds_writes
     }
 
-    pub fn hold_writes(&mut self) {
+    /// Whether the members' heads may be about to be replaced, without any range lock.
+    pub fn is_reverting(&self) -> bool {
+        self.reverting
+    }
+
+    pub fn hold_writes(&mut self, reverting: bool) {
+        self.reverting = reverting;
         self.holds_writes = !planted(Bug::SnapshotWithoutHold);
     }
 
     pub fn release_writes(&mut self) {
         self.holds_writes = false;
+        self.reverting = false;
     }
 
     // ---- flushes (R29) -----------------------------------------------------------------------

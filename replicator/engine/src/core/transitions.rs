@@ -13,7 +13,9 @@ use super::links::RECONNECT_BACKOFF;
 use super::mask::{MAX_MEMBERS, Mask};
 use super::member::{Join, Lacks, Member, MemberState};
 use super::state::{Core, Proposal};
+use super::unverified::Unverified;
 use crate::api::{IsrChange, MemberSpec, Output};
+use std::collections::BTreeSet;
 use types::{IsrVersion, ReplicaId};
 
 impl Core {
@@ -39,15 +41,13 @@ impl Core {
         among.iter().min_by_key(|index| !self.members[*index].is_local())
     }
 
-    /// The nearest member outside `avoid` from which the volume's data can be read.
-    pub fn source(&self, avoid: Mask) -> Option<usize> {
-        self.nearest(self.which(Member::is_source).without(avoid))
+    /// Records the regions that a member has listed as unverified.
+    pub fn set_unverified(&mut self, index: usize, regions: BTreeSet<u32>) {
+        self.members[index].unverified = Unverified::Regions(regions);
     }
 
-    /// Whether bad blocks on this member should be repaired. A resync target is corrected by its
-    /// resync instead, and a broken member not at all.
-    pub fn is_repairable(&self, index: usize) -> bool {
-        self.is_active() && self.members[index].is_required_and_healthy()
+    pub fn set_verified(&mut self, index: usize, region: u32) {
+        self.members[index].unverified.remove(region);
     }
 
     // ---- the state in Raft -------------------------------------------------------------------

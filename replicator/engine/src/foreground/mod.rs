@@ -27,7 +27,7 @@ pub use partial::block_read;
 pub use read::{avoid_stalled_disks, launch as retry_read, unpark};
 pub use rollback::{old_content_read, old_content_written};
 pub use state::Foreground;
-pub use submit::{fragment_completed, submit};
+pub use submit::{fragment_completed, submit, submit_lost};
 pub use write::{
     abandon, fail_waiting_writes, launch as range_granted, release, retry_waiting_writes,
 };

@@ -10,6 +10,8 @@
 //! The lock is held from before the read until every replica has the write, so no other write, copy
 //! or repair can intervene. A single-block read never waits for a repair, which would deadlock on
 //! the same lock. If no member can read the block, the write fails.
+//!
+//! A write of no bytes accepts the loss of a block: it writes zeros if that read fails, and otherwise nothing.
 
 use super::state::Foreground;
 use super::write;
@@ -45,6 +47,11 @@ pub fn block_read(cx: &mut impl Context<Foreground>, seq: u64, old: BlockResult)
     let Some(Io { requester, kind: Kind::Mutation { start, end, .. } }) = req.io() else { return };
     let Request::Write { offset, data, .. } = req.request() else { return };
     let old = match old {
+        Err(IoError::Io) if data.is_empty() => Buf::zeroed(BLOCK as usize),
+        Ok(_) if data.is_empty() => {
+            cx.finish(seq);
+            return cx.complete(requester, Ok(None));
+        }
         Ok(Some(old)) if old.len() as u64 == BLOCK => old,
         failed => {
             cx.finish(seq);

@@ -2,10 +2,11 @@
 //!
 //! The data is returned only if the engine holds leases from all members when it arrives (R8).
 //! Otherwise the read is parked, and repeated once the leases are renewed. If a member cannot read
-//! the data, the read moves to another member and a repair is started.
+//! the data, the read moves to another member and a repair is started. A member that has no trusted
+//! checksums for the range is read only if there is no other.
 
 use super::state::Foreground;
-use crate::core::{Context, Event, Io, Kind, Mask, Member, Requester, Waiter, is_unreadable};
+use crate::core::{Context, Event, Io, Kind, Member, Requester, is_unreadable};
 use types::plant::{Bug, planted};
 use types::{BLOCK, Buf, BufMut, Instant, IoError, REGION, crc32c, in_sectors};
 use wire::{Reply, Request, WireError};
@@ -48,8 +49,9 @@ pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
         m.is_source() || planted(Bug::ReadFromTarget) && m.is_syncing() && m.is_healthy()
     };
     let sources = cx.which(fit).without(avoid).without(cx.lagging_in(&bytes));
-    match cx.nearest(sources.without(cx.which(Member::is_stalled))).or_else(|| cx.nearest(sources))
-    {
+    let working = sources.without(cx.which(Member::is_stalled));
+    let verified = working.without(cx.which(|m| m.unverified.overlaps(&bytes)));
+    match [verified, working, sources].into_iter().find_map(|among| cx.nearest(among)) {
         Some(source) => cx.launch_read(seq, source),
         None if cx.which(Member::in_sync).without(avoid).is_empty() => unreadable(cx, seq),
         None => cx.own().reads.parked.push(seq),
@@ -110,7 +112,7 @@ pub(super) fn replied(
     if let Request::Read { offset, len } = *req.request()
         && is_unreadable(&error)
     {
-        cx.raise(Event::Unreadable { member, offset, len: len.into(), waiter: Waiter::None });
+        cx.raise(Event::Damaged(offset..offset + u64::from(len)));
     }
     retry_elsewhere(cx, seq, member);
     if let WireError::ReplicaFailed { .. } = error {
@@ -157,19 +159,18 @@ pub(super) fn retry_elsewhere(cx: &mut impl Context<Foreground>, seq: u64, membe
 }
 
 /// Handles a read that has failed on every ISR member. The members may have different bad blocks,
-/// so one of them is repaired from the others and the read is tried once more.
+/// so they are repaired from each other and the read is tried once more.
 fn unreadable(cx: &mut impl Context<Foreground>, seq: u64) {
-    let curable = |bad: &usize| cx.is_repairable(*bad) && cx.source(Mask::one(*bad)).is_some();
-    let bad = cx.source(Mask::default()).filter(curable);
+    let is_curable = cx.which(Member::is_source).len() > 1;
     let Some(req) = cx.in_flight_mut(seq) else { return };
-    if let (Some(member), &Request::Read { offset, len }) = (bad, req.request())
+    if let Request::Read { offset, len } = *req.request()
+        && is_curable
         && !req.notes.repaired
         && u64::from(len) != BLOCK
     {
         req.notes.repaired = true;
         req.clear_avoided();
-        let waiter = Waiter::Read(seq);
-        cx.raise(Event::Unreadable { member, offset, len: len.into(), waiter });
+        cx.raise(Event::Unreadable(offset..offset + u64::from(len), seq));
     } else if let Some(io) = req.io() {
         cx.finish(seq);
         cx.complete(io.requester, Err(IoError::Io));

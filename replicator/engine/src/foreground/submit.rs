@@ -12,6 +12,7 @@
 
 use super::state::Foreground;
 use super::{partial, read, write};
+use crate::api::LostAction;
 use crate::core::{Context, Io, Kind, Phase, Requester};
 use types::{
     BLOCK, BlockOp, BlockResult, Buf, Era, IoError, MAX_IO, crc32c, in_blocks, in_bounds,
@@ -54,6 +55,28 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
         None => read::begin(cx, requester, request, now),
         Some(fua) => {
             write::begin(cx, Io { requester, kind: Kind::Mutation { start, end, fua } }, request)
+        }
+    }
+}
+
+/// Marks the block at `offset` as lost, or accepts its loss. `requester` gets exactly one result.
+pub fn submit_lost(
+    cx: &mut impl Context<Foreground>,
+    requester: Requester,
+    offset: u64,
+    action: LostAction,
+) {
+    if !cx.is_active() {
+        return cx.complete(requester, Err(IoError::Io));
+    }
+    if !in_bounds(offset, BLOCK, cx.config().size) {
+        return cx.complete(requester, Err(IoError::Invalid));
+    }
+    match action {
+        LostAction::Accept => partial::begin(cx, requester, offset, Buf::zeroed(0), false),
+        LostAction::Mark => {
+            let kind = Kind::Mutation { start: offset, end: offset + BLOCK, fua: false };
+            write::begin(cx, Io { requester, kind }, Request::MarkLost { offset, era: Era(0) });
         }
     }
 }

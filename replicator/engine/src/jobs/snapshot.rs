@@ -10,8 +10,8 @@
 //! refuses, the snapshot is aborted. Raft never records it as ready, so the control plane drops it
 //! from the other members.
 //!
-//! A resync target that already receives new writes would miss the snapshot, so its resync starts
-//! over. One that is still receiving older snapshots continues, and gets this one afterwards. The
+//! A resync target that already receives new writes would miss the snapshot, so its resync returns to
+//! the snapshots, and keeps what it has copied. One that is still receiving older snapshots continues, and gets this one afterwards. The
 //! engine briefly waits for a target that only misses the writes since the last snapshot, so that
 //! it can join even if snapshots are taken continuously.
 //!
@@ -23,8 +23,7 @@
 
 use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{
-    Answer, Context, Core, Event, InFlightRequest, Job, Lacks, LockOwner, Member, MemberState,
-    Outcome, Purpose,
+    Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
 };
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -188,10 +187,6 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
             };
             core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
         }
-        // The repair would write back what it read before the revert.
-        Step::Durable if taking.revert && is_repairing(core) => {
-            abort(cx, "a block is being repaired")
-        }
         Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
             succeed(cx)
         }
@@ -209,19 +204,21 @@ fn is_nearly_synced(member: &Member) -> bool {
 }
 
 fn hold(cx: &mut impl Context<Snapshotter>) {
-    cx.raise(Event::SnapshotBegins);
     let (own, core) = cx.split();
     let Some(taking) = &mut own.taking else { return };
-    core.hold_writes();
-    (taking.step, taking.since, taking.before) =
-        (Step::Draining, core.now(), core.previous_stamp());
+    core.hold_writes(taking.revert);
+    taking.step = Step::Draining;
+    taking.since = core.now();
+    taking.before = core.previous_stamp();
+    let event =
+        if taking.revert { Event::RevertBegins } else { Event::SnapshotBegins(taking.before) };
+    cx.raise(event);
+
+    let (own, core) = cx.split();
+    let Some(taking) = &mut own.taking else { return };
     // The round trip to the coordinator overlaps with the replicas' work.
     taking.reach(core, Barrier::Held);
     advance(cx);
-}
-
-fn is_repairing(core: &Core) -> bool {
-    core.owners(0, core.config().size).any(|owner| matches!(owner, LockOwner::Job(Job::Repair(_))))
 }
 
 /// Whether any write is in flight.

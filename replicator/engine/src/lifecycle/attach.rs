@@ -150,9 +150,12 @@ fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
         return request_activation(core, sealed);
     }
     let same_boot = |index: &usize| intact.has(*index) || planted(Bug::AnySource);
+    // A source without trusted checksums could spread its bit rot.
     let rank = |index: &usize| {
-        let (older, local) = (last_closed(*index) < newest, core.member(*index).is_local());
-        (!same_boot(index), lagging.has(*index), older, !local)
+        let member = core.member(*index);
+        let older = last_closed(*index) < newest;
+        let unverified = !member.unverified.is_empty();
+        (!same_boot(index), lagging.has(*index), older, unverified, !member.is_local())
     };
     let Some(source) = sealed.iter().min_by_key(rank) else { return };
     own.0 =

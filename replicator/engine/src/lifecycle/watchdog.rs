@@ -18,6 +18,9 @@ const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
 /// A volume with a launched I/O of this age is slow regardless of its background jobs.
 const CONGESTED: Duration = Duration::from_secs(1);
 
+/// How long a disk may need to report a bad sector. It is the kernel's timeout for a disk command.
+const BAD_SECTOR_TIMEOUT: Duration = Duration::from_secs(30);
+
 #[derive(Default)]
 pub struct Watchdog {
     /// The last time at which no member was working. Nobody is blamed for the time before it,
@@ -52,20 +55,19 @@ impl Watchdog {
         }
     }
 
-    /// Checks all in-flight requests. `may_yield` tells whether a repair can be aborted, or returns
-    /// `None` if it has ended.
-    pub fn overdue(&self, core: &Core, may_yield: impl Fn(u64) -> Option<bool>) -> Overdue {
+    /// Checks all in-flight requests.
+    pub fn overdue(&self, core: &Core) -> Overdue {
         let mut overdue = Overdue::default();
         let congested = waiting_io(core)
             .any(|req| req.is_launched() && core.waited(req.last_sent()) >= CONGESTED);
         for (seq, req) in core.in_flight() {
             if req.is_launched() {
-                overdue.blame_background(core, req, &may_yield);
+                overdue.blame_background(core, req);
                 overdue.members = overdue.members.with(self.at_fault(core, req));
             } else if req.io().is_some_and(|io| io.kind == Kind::Read) {
                 overdue.blame_late_leases(core, req);
             } else if !congested {
-                overdue.blame_lock_owners(core, req, &may_yield);
+                overdue.blame_lock_owners(core, req);
             }
             if core.waited(req.arrived()) >= core.io_timeout() {
                 overdue.time_out(core, seq, req);
@@ -135,6 +137,16 @@ fn probe_idle_disks(core: &mut Core) {
     }
 }
 
+/// Whether a write is waiting for the range lock of `job`.
+fn delays_a_write(core: &Core, job: Job) -> bool {
+    waiting_io(core).any(|req| match req.io() {
+        Some(Io { kind: Kind::Mutation { start, end, .. }, .. }) if !req.is_launched() => {
+            core.owners(start, end).any(|owner| owner == LockOwner::Job(job))
+        }
+        _ => false,
+    })
+}
+
 /// How long a job or a resync target may wait for a stalled disk.
 fn background_timeout(core: &Core) -> Duration {
     core.config().timeouts.disk / 3
@@ -166,37 +178,30 @@ impl Overdue {
         }
     }
 
-    /// Finds the job or the resync targets that keep a range locked while their disk has stalled.
-    fn blame_background(
-        &mut self,
-        core: &Core,
-        req: &InFlightRequest,
-        may_yield: impl Fn(u64) -> Option<bool>,
-    ) {
+    /// Finds the job or the resync targets that keep a range locked while their disk has stalled. A job that
+    /// delays no write gets the time that a disk may need to report a bad sector.
+    fn blame_background(&mut self, core: &Core, req: &InFlightRequest) {
         let stalled = stalled_for(core, background_timeout(core), req.last_sent());
         match req.purpose() {
-            // A repair works on required members, which get the longer timeout.
-            Purpose::Job(Job::Repair(id)) if may_yield(id).is_some() => {}
-            Purpose::Job(job) if !req.waiting().common(stalled).is_empty() => self.jobs.push(job),
+            Purpose::Job(job) if !req.waiting().common(stalled).is_empty() => {
+                let is_hung = core.waited(req.last_sent()) >= BAD_SECTOR_TIMEOUT;
+                if is_hung || delays_a_write(core, job) {
+                    self.jobs.push(job);
+                }
+            }
             _ => self.members = self.members.with(req.extra().common(stalled)),
         }
     }
 
     /// Finds the jobs whose range lock the write `req` has waited for too long. A job can hold its
     /// range for many slow steps without any disk stalling.
-    fn blame_lock_owners(
-        &mut self,
-        core: &Core,
-        req: &InFlightRequest,
-        may_yield: impl Fn(u64) -> Option<bool>,
-    ) {
+    fn blame_lock_owners(&mut self, core: &Core, req: &InFlightRequest) {
         let Some(Io { kind: Kind::Mutation { start, end, .. }, .. }) = req.io() else { return };
         let (age, timeout) = (core.waited(req.arrived()), core.config().timeouts.disk);
         if age < timeout / 2 {
             return;
         }
         self.jobs.extend(core.owners(start, end).filter_map(|owner| match owner {
-            LockOwner::Job(Job::Repair(id)) if age < timeout || may_yield(id) != Some(true) => None,
             LockOwner::Job(job) => Some(job),
             LockOwner::Write(_) => None,
         }));

@@ -370,15 +370,15 @@ fn an_engine_has_at_most_sixteen_members() {
 #[test]
 fn one_comparison_at_a_time_and_only_while_active() {
     let (mut world, slot) = World::active(2);
-    world.step(slot, Input::Compare { ticket: 1 });
-    world.step(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
+    world.step(slot, Input::Compare { ticket: 2, bytes: 0..u64::MAX });
     assert_eq!(world.slots[slot].compared, [None]);
     world.run(ms(100));
     assert_eq!(world.slots[slot].compared.len(), 2);
-    assert!(world.slots[slot].compared[1].is_some_and(|result| result.bytes == SIZE));
+    assert!(world.slots[slot].compared[1].clone().is_some_and(|result| result.bytes == SIZE));
     world.step(slot, Input::Stop);
     world.run(ms(200));
-    world.step(slot, Input::Compare { ticket: 3 });
+    world.step(slot, Input::Compare { ticket: 3, bytes: 0..u64::MAX });
     assert_eq!(world.slots[slot].compared[2..], [None]);
 }
 
@@ -390,9 +390,12 @@ fn comparison_includes_a_member_as_soon_as_raft_lists_it() {
         world.run(core::time::Duration::from_micros(10));
     }
     assert!(!world.slots[slot].engine.core().member(1).in_sync(), "the answer is on its way");
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
-    assert_eq!(world.slots[slot].compared[0].map(|it| (it.replicas, it.different)), Some((2, 0)));
+    assert_eq!(
+        world.slots[slot].compared[0].clone().map(|it| (it.replicas, it.different)),
+        Some((2, 0))
+    );
 }
 
 #[test]
@@ -405,7 +408,7 @@ fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
         for block in [0, 256, 512] {
             world.write(slot, block, 1, true);
         }
-        world.step(slot, Input::Compare { ticket: 1 });
+        world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
         world.kill(1, false);
         world.run(ms(away));
         world.revive(1);
@@ -428,9 +431,9 @@ fn unaligned_end_of_a_volume_is_resynced_and_compared() {
     world.run(ms(3000));
     assert_eq!((world.isr(), world.replicas[1].value(end - 1)), (vec![0, 1], 1_000_000));
     world.replicas[1].blocks.insert(end - 1, (99, 99));
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
-    let result = world.slots[slot].compared[0].unwrap();
+    let result = world.slots[slot].compared[0].clone().unwrap();
     assert_eq!((result.different, result.bytes), (1, world.size));
     assert!((end..SIZE / types::BLOCK).all(|block| world.replicas[1].value(block) == 0));
 }
@@ -440,16 +443,19 @@ fn a_comparison_finds_every_difference() {
     let (mut world, slot) = World::active(3);
     world.write(slot, 0, 4, false);
     world.run(ms(20));
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
     world.replicas[2].blocks.insert(17, (99, 99));
     world.replicas[1].blocks.insert(559, (98, 98));
-    world.step(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 2, bytes: 0..u64::MAX });
     world.run(ms(100));
-    let counts: Vec<_> =
-        world.slots[slot].compared.iter().map(|r| r.map(|r| (r.different, r.replicas))).collect();
+    let counts: Vec<_> = world.slots[slot]
+        .compared
+        .iter()
+        .map(|r| r.as_ref().map(|r| (r.different, r.replicas)))
+        .collect();
     assert_eq!(counts, [Some((0, 3)), Some((2, 3))]);
-    world.step(slot, Input::Compare { ticket: 3 });
+    world.step(slot, Input::Compare { ticket: 3, bytes: 0..u64::MAX });
     world.cut(1, ms(1));
     world.run(ms(100));
     assert_eq!(world.slots[slot].compared.len(), 3, "it is answered in any case");

@@ -22,7 +22,7 @@ fn corrupt_block_is_read_from_the_other_replica_and_repaired() {
     let read = world.io(slot, BlockOp::Read { offset: 0, len: 32 << 12 });
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Ok(()))));
-    assert_eq!((world.repaired.as_slice(), world.unrepairable), ([4, 0].as_slice(), 0));
+    assert_eq!(world.repaired, [4, 0]);
     let status = world.slots[slot].engine.status();
     assert_eq!((status.repaired, status.unrepairable), (4, 0));
     assert!(world.replicas[0].rotten.is_empty());
@@ -37,7 +37,7 @@ fn unreadable_block_is_rewritten() {
     let read = world.read(slot, 20);
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Ok(()))));
-    assert_eq!(world.repaired, [16, 0], "the whole unit: a disk error names no block");
+    assert_eq!(world.repaired, [1, 0]);
     world.assert_identical();
 }
 
@@ -66,23 +66,18 @@ fn block_that_is_bad_everywhere_fails_reads_and_counts_as_unrepairable() {
     let read = world.read(slot, 7);
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Err(IoError::Io))));
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(1000));
-    let result = world.slots[slot].compared[0].unwrap();
-    // Block 7 on each of the two.
-    assert_eq!((result.repaired, result.unrepairable, result.different), (1, 2, 0));
+    let result = world.slots[slot].compared[0].clone().unwrap();
+    assert_eq!((result.unrepairable, result.different), (1, 0));
     let status = world.slots[slot].engine.status();
-    assert_eq!(
-        (status.repaired, status.unrepairable),
-        (1, 2 + 2),
-        "the read has found both before"
-    );
+    assert_eq!((status.repaired, status.unrepairable), (1, 1));
     assert!(world.slots[slot].engine.is_active());
     // Only overwriting the block fixes it.
     world.write(slot, 7, 1, false);
-    world.step(slot, Input::Compare { ticket: 2 });
+    world.step(slot, Input::Compare { ticket: 2, bytes: 0..u64::MAX });
     world.run(ms(1000));
-    let result = world.slots[slot].compared[1].unwrap();
+    let result = world.slots[slot].compared[1].clone().unwrap();
     assert_eq!((result.repaired, result.unrepairable, result.different), (0, 0, 0));
     world.assert_identical();
 }
@@ -91,7 +86,7 @@ fn block_that_is_bad_everywhere_fails_reads_and_counts_as_unrepairable() {
 fn writes_wait_for_a_repair_and_are_not_undone_by_it() {
     let (mut world, slot) = written();
     world.replicas[1].rot(9);
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     for _ in 0..40 {
         world.write(slot, 8, 4, false);
         world.run(ms(1));
@@ -125,7 +120,7 @@ fn resync_overwrites_a_corrupt_target_and_repairs_a_corrupt_source() {
 }
 
 #[test]
-fn replica_that_restarts_during_its_repair_leaves_and_resyncs() {
+fn replica_that_restarts_during_its_repair_ends_up_intact() {
     // At any point of the repair, a write may be in flight, and the restart forgets which blocks
     // are corrupt.
     for cut in 0..60 {
@@ -143,7 +138,7 @@ fn replica_that_restarts_during_its_repair_leaves_and_resyncs() {
         world.raft.mode = RaftMode::Lost;
         world.kill(2, false);
         world.run(ms(50));
-        world.step(slot, Input::Compare { ticket: 1 });
+        world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
         world.run(core::time::Duration::from_micros(cut * 400));
         world.kill(1, false);
         world.revive(1);
@@ -151,7 +146,7 @@ fn replica_that_restarts_during_its_repair_leaves_and_resyncs() {
         world.raft.mode = RaftMode::Normal;
         world.revive(2);
         world.run(ms(5000));
-        world.step(slot, Input::Compare { ticket: 2 });
+        world.step(slot, Input::Compare { ticket: 2, bytes: 0..u64::MAX });
         world.run(ms(2000));
         assert_eq!(world.isr(), [0, 1, 2], "cut {cut}");
         assert!(world.slots[slot].compared.last().unwrap().is_some(), "cut {cut}");
@@ -164,7 +159,7 @@ fn replica_that_restarts_during_its_repair_leaves_and_resyncs() {
 fn stop_waits_for_a_repair() {
     let (mut world, slot) = written();
     (0..40).for_each(|block| world.replicas[1].rot(block));
-    world.step(slot, Input::Compare { ticket: 1 });
+    world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(3));
     world.step(slot, Input::Stop);
     world.run(ms(2000));
@@ -178,7 +173,7 @@ fn replica_under_repair_stays_if_the_source_dies() {
         let (mut world, slot) = written();
         // Replica 0 is the source of the repair. The engine on node 0 outlives it.
         (0..40).for_each(|block| world.replicas[1].rot(block));
-        world.step(slot, Input::Compare { ticket: 1 });
+        world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
         world.run(core::time::Duration::from_micros(cut * 400));
         world.kill(0, false);
         world.run(ms(3000));
@@ -285,7 +280,7 @@ fn scrub_finds_unread_corruption_at_a_steady_pace() {
     world.run(ms(22_000));
     assert_eq!(status(&world).checked, SIZE);
     assert!(status(&world).finished.is_some());
-    assert_eq!((world.repaired.as_slice(), world.unrepairable), ([1, 2].as_slice(), 0));
+    assert_eq!(world.repaired, [1, 2]);
     // The scrub repeats at the same pace.
     world.run(ms(120_000));
     assert_eq!(status(&world).checked, 3 * SIZE);

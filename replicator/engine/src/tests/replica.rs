@@ -19,6 +19,8 @@ pub(super) type Cell = (u64, u64);
 
 /// The value of a corrupt block whose checksum has been forgotten.
 const ROT: u64 = u64::MAX;
+/// The value of a block that is marked as lost.
+pub(super) const LOST: u64 = u64::MAX - 1;
 
 /// The contents of a snapshot: its size, and the value of each block.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +80,7 @@ pub(super) struct Replica {
     pub(super) rotten: BTreeSet<u64>,
     rotten_durable: BTreeSet<u64>,
     /// Like the real store, forget on restart the checksums of regions written since the last
-    /// closed era. Corruption there then goes undetected.
+    /// closed era. Only a comparison then finds corruption there.
     pub(super) forgets_checksums: bool,
     pub(super) write_errors: bool,
     /// How many of the next data replies are corrupted in transit.
@@ -87,10 +89,14 @@ pub(super) struct Replica {
     pub(super) snapshots_full: bool,
     /// Oldest first.
     pub(super) snapshots: Vec<(SnapshotId, SnapshotData)>,
-    /// Whether all snapshot data fails its checksum when hashed.
-    pub(super) corrupt_snapshots: bool,
-    /// A block that cannot be read in any snapshot.
-    pub(super) bad_snapshot_block: Option<u64>,
+    /// The blocks of snapshots that fail their checksum.
+    pub(super) rotten_in_snapshots: BTreeSet<(SnapshotId, u64)>,
+    /// The regions whose checksums were forgotten.
+    pub(super) unverified: BTreeSet<u32>,
+    /// Whether it runs release 0.3.0.
+    pub(super) is_old: bool,
+    /// Bytes that hash requests have covered.
+    pub(super) bytes_hashed: u64,
     /// Bytes read from snapshots.
     pub(super) snapshot_bytes_read: u64,
     /// The number of block writes with data, which need space.
@@ -136,8 +142,10 @@ impl Replica {
             write_errors: false,
             garbled: 0,
             snapshots_full: false,
-            corrupt_snapshots: false,
-            bad_snapshot_block: None,
+            rotten_in_snapshots: BTreeSet::new(),
+            unverified: BTreeSet::new(),
+            is_old: false,
+            bytes_hashed: 0,
             snapshot_bytes_read: 0,
             data_writes: 0,
             snapshots: Vec::new(),
@@ -166,15 +174,6 @@ impl Replica {
     pub(super) fn rot(&mut self, block: u64) {
         self.rotten.insert(block);
         self.rotten_durable.insert(block);
-    }
-
-    /// The error for reading these blocks, if any.
-    fn damage(&self, blocks: core::ops::Range<u64>) -> Option<WireError> {
-        if self.unreadable.range(blocks.clone()).next().is_some() {
-            return Some(WireError::Disk { errno: 5 });
-        }
-        let rotten = self.rotten.range(blocks).next();
-        rotten.map(|block| WireError::Checksum { offset: block * BLOCK })
     }
 
     /// Refuses a hello, or opens its session.
@@ -224,6 +223,8 @@ impl Replica {
                 write_back: self.mark.write_back,
                 same_boot: self.in_use.is_none_or(|boot| boot == self.boot),
                 clean: self.in_use.is_none(),
+                checks: !self.is_old,
+                unverified: !self.unverified.is_empty(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
             };
@@ -251,8 +252,26 @@ impl Replica {
         now: Instant,
     ) -> Reply {
         match request {
-            Request::Write { .. } | Request::Discard { .. } | Request::WriteZeroes { .. } => {
-                self.mutate(epoch, request)
+            Request::Write { .. }
+            | Request::Discard { .. }
+            | Request::WriteZeroes { .. }
+            | Request::MarkLost { .. } => self.mutate(epoch, request),
+            Request::Check { snapshot, base, offset, len, trust } => self.check(
+                *snapshot,
+                *base,
+                offset / BLOCK..(offset + u64::from(*len)) / BLOCK,
+                *trust,
+            ),
+            Request::Repair { snapshot, offset, data } => {
+                self.repair(*snapshot, offset / BLOCK, value_at(data, 0))
+            }
+            Request::Unverified { first } => {
+                // One per page, to exercise paging.
+                let mut regions = self.unverified.range(first..).copied();
+                Reply::Regions {
+                    regions: regions.next().into_iter().collect(),
+                    next: regions.next(),
+                }
             }
             Request::MarkIntent { offset, len, era } => {
                 for region in offset / REGION..(offset + len).div_ceil(REGION) {
@@ -265,19 +284,17 @@ impl Replica {
             Request::Read { offset, len } => {
                 let first = offset / BLOCK;
                 let count = u64::from(*len) / BLOCK;
-                match self.damage(first..first + count) {
+                match self.damage(None, first..first + count) {
                     Some(error) => Reply::Failed(error),
                     None => data(first, *len, |block| self.value(block)),
                 }
             }
-            Request::ReadSnapshot { offset, len, .. }
-                if self.bad_snapshot_block.is_some_and(|block| {
-                    (*offset..offset + u64::from(*len)).contains(&(block * BLOCK))
-                }) =>
-            {
-                Reply::Failed(WireError::Checksum { offset: *offset })
-            }
             Request::ReadSnapshot { snapshot, offset, len } => {
+                if let Some(error) =
+                    self.damage(Some(*snapshot), offset / BLOCK..(offset + u64::from(*len)) / BLOCK)
+                {
+                    return Reply::Failed(error);
+                }
                 match self.held(*snapshot).cloned() {
                     Some(held) if offset + u64::from(*len) <= held.size => {
                         self.snapshot_bytes_read += u64::from(*len);
@@ -316,15 +333,16 @@ impl Replica {
                     None => Reply::Failed(WireError::NoSnapshot),
                 }
             }
-            Request::HashSnapshot { offset, .. } if self.corrupt_snapshots => {
-                Reply::Failed(WireError::Checksum { offset: *offset })
+            Request::HashSnapshot { snapshot, offset, len } => {
+                let blocks = offset / BLOCK..(offset + len) / BLOCK;
+                match (self.held(*snapshot), self.damage(Some(*snapshot), blocks)) {
+                    (None, _) => Reply::Failed(WireError::NoSnapshot),
+                    (_, Some(error)) => Reply::Failed(error),
+                    (Some(_), None) => {
+                        hashes(*offset, *len, |block| self.value_in(Some(*snapshot), block))
+                    }
+                }
             }
-            Request::HashSnapshot { snapshot, offset, len } => match self.held(*snapshot) {
-                Some(held) => hashes(*offset, *len, |block| {
-                    held.values.get(&block).copied().unwrap_or_default()
-                }),
-                None => Reply::Failed(WireError::NoSnapshot),
-            },
             Request::Snapshot { .. } if self.snapshots_full => Reply::Failed(WireError::NoSpace),
             Request::Snapshot { snapshot, size } => {
                 if self.held(*snapshot).is_none() {
@@ -378,7 +396,8 @@ impl Replica {
             }
             Request::Dirty { first } => self.dirty(*first),
             Request::Hash { offset, len } => {
-                if let Some(error) = self.damage(offset / BLOCK..(offset + len) / BLOCK) {
+                self.bytes_hashed += len;
+                if let Some(error) = self.damage(None, offset / BLOCK..(offset + len) / BLOCK) {
                     return Reply::Failed(error);
                 }
                 hashes(*offset, *len, |block| self.value(block))
@@ -436,6 +455,7 @@ impl Replica {
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
                 (*offset, *len, *era, None)
             }
+            Request::MarkLost { offset, era } => (*offset, BLOCK, *era, None),
             _ => return Reply::Done,
         };
         let blocks = offset / BLOCK..(offset + len) / BLOCK;
@@ -454,7 +474,8 @@ impl Replica {
             self.rotten.remove(&block);
             self.unreadable.remove(&block);
             self.data_writes += u64::from(data.is_some());
-            let value = data.map_or(0, |data| value_at(data, index));
+            let blank = if matches!(request, Request::MarkLost { .. }) { LOST } else { 0 };
+            let value = data.map_or(blank, |data| value_at(data, index));
             self.blocks.insert(block, (value, self.writes));
         }
         Reply::Done
@@ -470,6 +491,8 @@ impl Replica {
         self.sealing.clear();
         self.in_flight.clear();
         if self.forgets_checksums {
+            let open = self.intents.iter().filter(|(_, stamp)| **stamp > self.last_closed);
+            self.unverified.extend(open.map(|(region, _)| *region));
             let stamp = |block: u64| self.intents.get(&((block * BLOCK / REGION) as u32));
             let unknown =
                 |block: &u64| stamp(*block).is_some_and(|stamp| *stamp > self.last_closed);

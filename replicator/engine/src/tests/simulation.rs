@@ -86,6 +86,7 @@ fn simulate(seed: u64, faults: Faults) -> u64 {
     let count = 2 + (seed % 2) as usize;
     let all: Vec<usize> = (0..count).collect();
     let mut world = World::new(seed, count, &all);
+    world.may_lose_blocks = faults.rot;
     let mut slot = world.attach(0, &[]);
     let mut attached = world.now;
     for _ in 0..world.rng.between(20, 60) {
@@ -154,7 +155,7 @@ fn heal(world: &mut World, mut slot: usize) {
     }
     // A block that was corrupted on the last in-sync replica is lost until it is overwritten.
     for block in HOT {
-        if world.replicas.iter().any(|replica| replica.rotten.contains(&block)) {
+        if world.replicas.iter().any(|replica| replica.damage(None, block..block + 1).is_some()) {
             world.write(slot, block, 1, false);
         }
     }
@@ -166,10 +167,10 @@ fn heal(world: &mut World, mut slot: usize) {
     for block in world.history.written() {
         world.read(slot, block);
     }
-    world.step(slot, crate::Input::Compare { ticket: 1 });
+    world.step(slot, crate::Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(Duration::from_secs(1));
     assert!(!world.pending.values().any(|p| p.slot == slot));
-    let result = world.slots[slot].compared.last().copied().flatten().unwrap();
+    let result = world.slots[slot].compared.last().cloned().flatten().unwrap();
     assert_eq!((result.different, result.replicas as usize), (0, count));
     (0..count).for_each(|index| world.check_committed(index));
     for block in world.history.written() {

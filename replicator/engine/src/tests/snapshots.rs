@@ -1,7 +1,7 @@
 //! Snapshots (R26): consistency across members, transfer to returning replicas, and reverts.
 
 use super::attach::ms;
-use super::replica::SnapshotData;
+use super::replica::{LOST, SnapshotData};
 use super::world::{RaftMode, SIZE, World, index_of, replica_id};
 use crate::{Input, SnapshotError, SnapshotTaken};
 use types::{BLOCK, BlockOp, REGION, SnapshotId};
@@ -37,6 +37,9 @@ impl World {
                 let replica = &self.replicas[*index];
                 for block in self.history.written() {
                     let value = value_in(replica.held(id(ticket)).unwrap(), block);
+                    if value == LOST || value_in(&held, block) == LOST {
+                        continue;
+                    }
                     assert_eq!(value, value_in(&held, block), "block {block} of {replicas:?}");
                     let stale = self.history.stale(block, value, slot, at, self.power_lost[*index]);
                     assert!(stale.is_none(), "snapshot: {stale:?}");
@@ -57,7 +60,11 @@ impl World {
             let here = here.unwrap_or_else(|| panic!("replica {index} lacks {snapshot}"));
             for block in 0..SIZE / BLOCK {
                 let (found, right) = (value_in(here, block), value_in(held, block));
-                assert_eq!(found, right, "block {block} of {snapshot} on replica {index}");
+                let is_lost = self.may_lose_blocks && (found == LOST || right == LOST);
+                assert!(
+                    found == right || is_lost,
+                    "block {block} of {snapshot} on replica {index}"
+                );
             }
         }
     }
@@ -234,9 +241,9 @@ fn resync_switches_source_if_a_snapshot_is_unreadable() {
     world.run(ms(100));
     world.write(slot, 5, 1, false);
     world.run(ms(20));
-    world.snapshot(slot);
+    let snapshot = world.snapshot(slot);
     world.run(ms(500));
-    world.replicas[0].corrupt_snapshots = true;
+    world.replicas[0].rotten_in_snapshots.insert((snapshot, 5));
     world.revive(2);
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, 2]);

@@ -2,7 +2,7 @@
 //! stay in order; disk operations complete in any order.
 
 use super::history::History;
-use super::replica::{Cell, Replica, SessionKey, SnapshotData, payload, value_at};
+use super::replica::{Cell, LOST, Replica, SessionKey, SnapshotData, payload, value_at};
 use super::rng::Rng;
 use super::trace::Trace;
 use crate::{
@@ -164,7 +164,10 @@ pub(super) struct World {
     pub(super) power_lost: Vec<Option<u64>>,
     /// The blocks reported as repaired on each replica, and those reported as unrepairable.
     pub(super) repaired: Vec<u64>,
-    pub(super) unrepairable: u64,
+    /// Whether the last intact copy of a block may be corrupted.
+    pub(super) may_lose_blocks: bool,
+    /// The last report of each region.
+    pub(super) lost: BTreeMap<u32, Vec<types::LostBlocks>>,
     /// Whether the block device outlives its engines (R14).
     pub(super) resumed: bool,
     /// The snapshots that Raft has accepted, with their contents.
@@ -206,7 +209,8 @@ impl World {
             disk: (20_000, 600_000),
             power_lost: vec![None; count],
             repaired: vec![0; count],
-            unrepairable: 0,
+            lost: BTreeMap::new(),
+            may_lose_blocks: false,
             resumed: false,
             committed: Vec::new(),
             differing: 0,
@@ -371,10 +375,8 @@ impl World {
             Output::ReplicaFailed { replica, .. } => {
                 self.slots[slot].replica_failed.push(index_of(replica));
             }
-            Output::Repaired { replica, repaired, unrepairable } => {
-                self.repaired[index_of(replica)] += repaired;
-                self.unrepairable += unrepairable;
-            }
+            Output::Repaired { replica, blocks } => self.repaired[index_of(replica)] += blocks,
+            Output::Checked { region, lost } => drop(self.lost.insert(region, lost)),
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
             Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),
@@ -388,6 +390,10 @@ impl World {
     }
 
     fn completed(&mut self, slot: usize, id: IoId, result: BlockResult) {
+        // The tests of `Input::Lost` look at the replicas instead.
+        if id.0 > u64::MAX / 2 {
+            return assert_eq!(result, Ok(None));
+        }
         let pending = self.pending.remove(&id).expect("completed once");
         let newest = self.slots.len() - 1 == slot && self.slots[slot].engine.is_active();
         match (&result, pending.kind) {
@@ -432,7 +438,11 @@ impl World {
             let replica = &self.replicas[*index];
             let value = if durable { replica.durable_value(block) } else { replica.value(block) };
             let lost = self.power_lost[*index];
-            if let Some(why) = self.history.stale(block, value, slot, at, lost) {
+            if let Some(why) = self
+                .history
+                .stale(block, value, slot, at, lost)
+                .filter(|_| !(self.may_lose_blocks && value == LOST))
+            {
                 panic!("replica {index} of the ISR, durable: {durable}: {why}");
             }
         }

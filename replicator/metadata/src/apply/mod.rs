@@ -11,6 +11,7 @@ mod disk;
 mod failover;
 mod group;
 mod key;
+mod loss;
 mod node;
 mod orphan;
 mod refusals;
@@ -149,6 +150,12 @@ impl Change {
             }
             Command::RecordRestore { volume, epoch, restore } => {
                 self.record_restore(state, *volume, *epoch, *restore)
+            }
+            Command::RecordLoss { volume, checked_from, checked_to, lost } => {
+                self.record_loss(state, *volume, &(*checked_from..*checked_to), lost)
+            }
+            Command::AcceptLoss { volume, snapshots } => {
+                self.accept_loss(state, *volume, snapshots)
             }
             Command::RestrictVolume { volume, modified, allowed } => {
                 self.restrict_volume(state, (*volume, *modified), allowed)

@@ -90,6 +90,7 @@ impl Adoption {
             revert: None,
             backups: None,
             restore: None,
+            losses: crate::Losses::default(),
         }
     }
 }

@@ -263,6 +263,7 @@ impl Change {
                 revert: None,
                 backups: None,
                 restore: None,
+                losses: crate::Losses::default(),
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

@@ -4,17 +4,19 @@
 use super::internal::{COMMAND_TIMEOUT, Internal, internally};
 use crate::control::node::Node;
 use crate::control::status::data_status;
-use crate::control::{catalog, keys};
+use crate::control::{catalog, damage, keys};
 use client::api::import_request::Part;
 use client::api::{ImportRequest, Passphrases};
 use client::image::Verifier;
 use core::ops::RangeInclusive;
+use data::DataError;
 use encryption::SectorCipher;
+use engine::LostAction;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
-use metadata::{Command, Restore, WrappedKey};
+use metadata::{ClusterVersion, Command, Restore, WrappedKey};
 use std::sync::Arc;
 use tonic::{Status, Streaming};
-use types::{BlockOp, Buf, Epoch, ErrorCode, IoError, VolumeId};
+use types::{BlockOp, BlockResult, Buf, Epoch, ErrorCode, IoError, LostBlocks, VolumeId};
 
 /// The most writes in flight.
 const WINDOW: usize = 8;
@@ -149,6 +151,7 @@ async fn copy(
                         .map(|()| Some(chunk.offset + chunk.data.len() as u64));
                 }
             }
+            Some(Part::LostOffset(offset)) => mark_lost(node, volume, offset).await?,
             Some(Part::End(end)) => {
                 verifier.end(end)?;
                 return writes.try_collect().await.map(|()| None);
@@ -160,8 +163,24 @@ async fn copy(
     }
 }
 
+/// Makes reads of the block at `offset` fail, as they did in the volume that was backed up.
+async fn mark_lost(node: &Node, volume: VolumeId, offset: u64) -> Result<(), Status> {
+    if node.meta.state().version < ClusterVersion::INTEGRITY {
+        return Err(Status::unimplemented(ErrorCode::VersionMismatch.tag(
+            "a backup with lost blocks needs cluster version 3: upgrade all nodes, and run `holdfast cluster finalize`",
+        )));
+    }
+    written(node.data.lost(volume, offset, LostAction::Mark).await)?;
+    damage::record_loss(node, volume, 0..0, &LostBlocks::at(None, &[offset])).await;
+    Ok(())
+}
+
 async fn submit(node: &Node, volume: VolumeId, op: BlockOp) -> Result<(), Status> {
-    match node.data.io(volume, op).await {
+    written(node.data.io(volume, op).await)
+}
+
+fn written(result: Result<BlockResult, DataError>) -> Result<(), Status> {
+    match result {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(error @ IoError::NoSpace)) => {
             Err(Status::resource_exhausted(ErrorCode::PoolFull.tag(error)))

@@ -114,6 +114,11 @@ pub(in crate::control) async fn take_snapshot(
             node.filesystems.sync(&node.events, volume).await;
             return take(&node, volume, snapshot, coordinator).await;
         }
+        let has_engine = node.data.engine_status(volume).await.is_some_and(|status| status.active);
+        if has_engine && !is_superseded(&node, volume) {
+            // It belongs to an offline rebuild.
+            return take(&node, volume, snapshot, coordinator).await;
+        }
         let operation = internally(&node, volume)?;
         let internal = Internal::begin(&node, volume, operation).await?;
         let taken = take(&node, volume, snapshot, coordinator).await;

@@ -5,7 +5,7 @@
 //! contains is failed immediately, so that nothing is served under a superseded epoch (promise 3).
 //!
 //! Some attachments have no device: `internal` takes snapshots of detached volumes and reverts
-//! them, and `offline_rebuild` resyncs the replicas of detached volumes.
+//! them, `offline_rebuild` resyncs their replicas, and `scrub` and `patrol` check them.
 //!
 //! A kernel device outlives the daemon that served it (R14): `preserve` arranges that, and `resume`
 //! takes the device over.
@@ -19,11 +19,13 @@ mod import;
 mod internal;
 mod limits;
 mod offline_rebuild;
+mod patrol;
 mod pause;
 mod preserve;
 mod reclaim;
 mod resize;
 mod resume;
+mod scrub;
 mod users;
 mod wait;
 mod watch;
@@ -36,11 +38,13 @@ pub(super) use import::{import, restore};
 pub(super) use internal::{release_dead, revert, take_snapshot};
 pub(super) use limits::lift as lift_limits;
 pub(super) use offline_rebuild::rebuild_offline;
+pub(super) use patrol::patrol;
 pub(super) use pause::follow as follow_pause;
 pub(super) use preserve::{guard, note_served};
 pub(super) use reclaim::reclaim;
 pub(super) use resize::resize;
 pub(super) use resume::{claim, resume};
+pub(super) use scrub::{OnLoss, scrub};
 pub(super) use users::Users;
 pub(super) use wait::{ask_for, attach, yield_response};
 pub(super) use watch::follow;

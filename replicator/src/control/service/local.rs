@@ -13,6 +13,8 @@ use types::VolumeId;
 
 /// Events buffered for a slow watcher before its stream applies backpressure.
 const WATCH_BUFFER: usize = 64;
+/// The limit of `CompareReplicasResponse::lost`.
+const MAX_LOST_LISTED: usize = 1024;
 
 impl ControlService {
     /// The attachment of `volume` on this node. NOT_FOUND must be reliable, because the caller may
@@ -42,16 +44,15 @@ impl ControlService {
     pub(super) async fn compare(
         &self,
         volume: VolumeId,
+        accept_loss: bool,
     ) -> Result<api::CompareReplicasResponse, Status> {
-        // NOT_FOUND for a volume that is not here, before anything is read.
-        self.attachment(volume).await?;
-        let result = self
-            .0
-            .data
-            .compare(volume)
-            .await
-            .map_err(|error| data_status("comparing replicas", &error))?;
+        let on_loss = if accept_loss { attach::OnLoss::Accept } else { attach::OnLoss::Report };
+        let result = attach::scrub(&self.0, volume, on_loss).await?;
+        let state = self.0.meta.state();
+        let lost = result.lost.iter().take(MAX_LOST_LISTED);
         Ok(api::CompareReplicasResponse {
+            lost: lost.map(|run| convert::lost_blocks(&state, run)).collect(),
+            loss_accepted: accept_loss,
             compared_bytes: result.bytes,
             different_blocks: result.different,
             replicas: result.replicas,
@@ -85,7 +86,11 @@ impl ControlService {
         }
         let leader = raft.leader.unwrap_or_default();
         let stale_replicas = crate::control::salvage::candidates(node).await;
+        let unverified = statistics::unverified(node).await.into_iter();
         Ok(api::GetNodeResponse {
+            unverified_bytes: unverified
+                .map(|(volume, bytes)| (volume.to_string(), bytes))
+                .collect(),
             orphans,
             stale_replicas,
             split_from: node.split_from.borrow().clone(),

@@ -267,8 +267,8 @@ impl Control for ControlService {
         &self,
         request: Request<CompareReplicasRequest>,
     ) -> Answer<CompareReplicasResponse> {
-        let volume = validate::volume_id(&request.into_inner().volume_id)?;
-        self.compare(volume).await.map(Response::new)
+        let CompareReplicasRequest { volume_id, accept_loss } = request.into_inner();
+        self.compare(validate::volume_id(&volume_id)?, accept_loss).await.map(Response::new)
     }
 
     async fn get_node(&self, _: Request<GetNodeRequest>) -> Answer<GetNodeResponse> {

@@ -57,7 +57,8 @@ impl Transfer for ControlService {
         &self,
         request: Request<ReadSnapshotRequest>,
     ) -> Answer<Self::ReadSnapshotStream> {
-        let ReadSnapshotRequest { snapshot_id, regions, bandwidth_limit } = request.into_inner();
+        let ReadSnapshotRequest { snapshot_id, regions, bandwidth_limit, list_lost } =
+            request.into_inner();
         let state = self.leader_state().await?;
         let &Snapshot { snapshot, size, .. } = ready(&state, &snapshot_id)?;
         if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
@@ -66,7 +67,7 @@ impl Transfer for ControlService {
         let ((chunks, stream), node) = (mpsc::channel(READ_AHEAD), Arc::clone(&self.0));
         tokio::spawn(async move {
             if let Err(status) =
-                send_regions(&node, snapshot, regions, bandwidth_limit, &chunks).await
+                send_regions(&node, snapshot, regions, bandwidth_limit, list_lost, &chunks).await
             {
                 let _ = chunks.send(Err(status)).await;
             }

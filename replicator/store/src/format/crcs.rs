@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use types::{BLOCK, crc32c, crc32c_append};
 
 /// The CRC32C of a block of zeros.
-pub(crate) const ZEROS_CRC: u32 = 0x98f9_4189;
+pub(crate) const ZEROS_CRC: u32 = wire::Digest::ZEROS.crc;
 
 /// The contribution of each bit of a CRC after one more block is appended. Because CRCs are linear,
 /// the remaining contribution is the CRC of that block alone.
@@ -25,6 +25,11 @@ impl BlockCrcs {
     pub(crate) fn of(blocks: &[u8]) -> Self {
         assert!(blocks.len().is_multiple_of(BLOCK as usize), "{} bytes", blocks.len());
         Self(blocks.chunks_exact(BLOCK as usize).map(crc32c).collect())
+    }
+
+    /// Stands for one block whose checksum is to be stored as unknown.
+    pub(crate) fn unknown() -> Self {
+        Self(SmallVec::from_slice(&[super::checksum_page::UNKNOWN]))
     }
 
     /// The CRC32C of the entire buffer.

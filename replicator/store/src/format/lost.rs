@@ -1,4 +1,4 @@
-//! The marker that replaces a block which could not be read during a merge or during recovery.
+//! The marker that replaces a block which could not be read during a merge, recovery or a resync.
 //!
 //! Every sector of a lost block holds the marker, and a read that finds one fails. The marker has
 //! to be in the data itself for two reasons. After a crash, no checksums are known for a region

@@ -38,9 +38,10 @@ struct Raw {
     secret: [u8; 16],
     geometry: Geometry,
     features: u64,
+    shutdown: u64,
 }
 
-const _: () = assert!(size_of::<Raw>() == 144 && cfg!(target_endian = "little"));
+const _: () = assert!(size_of::<Raw>() == 152 && cfg!(target_endian = "little"));
 pub(crate) const CRC_AT: usize = 12;
 
 /// A valid superblock.
@@ -62,6 +63,19 @@ pub(crate) struct Superblock {
     /// The additions to the format that this pool uses. A bit is durable in all copies before its
     /// feature is first written, and is never set by merely opening the pool (R33).
     pub(crate) features: u64,
+    /// It needs no feature flag. Every build rewrites the superblocks before it writes data, and one that
+    /// does not know this field thereby resets it.
+    pub(crate) shutdown: Shutdown,
+}
+
+/// How the last process has left the checksums of the regions that were written in open eras.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shutdown {
+    /// They may be outdated. This is also the state of a pool that is open.
+    Unclean = 0,
+    Clean = 1,
+    /// None is outdated, but some were still unknown after an earlier crash.
+    CleanWithUnverified = 2,
 }
 
 /// The content of a superblock location.
@@ -89,6 +103,7 @@ impl Superblock {
         raw.geometry = self.layout.geometry;
         raw.area = self.area.0;
         raw.features = self.features;
+        raw.shutdown = self.shutdown as u64;
         raw.generation = self.generation.0;
         raw.reserved = self.reserved.0;
         let mut block = BufMut::zeroed(BLOCK as usize);
@@ -136,6 +151,11 @@ impl Superblock {
             generation: Generation(raw.generation),
             reserved: Generation(raw.reserved),
             features: raw.features,
+            shutdown: match raw.shutdown {
+                1 => Shutdown::Clean,
+                2 => Shutdown::CleanWithUnverified,
+                _ => Shutdown::Unclean,
+            },
         }))
     }
 }

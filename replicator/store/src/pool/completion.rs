@@ -1,6 +1,7 @@
 //! What the pool tells the service layer about a completed disk operation.
 
 use types::Buf;
+use wire::Block;
 
 use super::io::FamilyExtent;
 use crate::slab::Key;
@@ -12,6 +13,10 @@ pub(crate) enum Completion {
     Write { op: Key },
     /// A `Pool::read` completed.
     Read { op: Key, at: u32, verdict: Verdict },
+    /// A `Pool::check` completed. If the read has failed, all `blocks` are damaged.
+    Check { op: Key, at: u32, blocks: Vec<Block>, data: Result<Buf, i32> },
+    /// A `Pool::repair` completed.
+    Repair { op: Key },
     /// A `Pool::read_base` completed.
     MergeRead { extent: FamilyExtent, done: Result<Buf, i32> },
     /// A `Pool::fill` completed.

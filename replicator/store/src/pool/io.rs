@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, Buf, Instant};
+use types::{BLOCK, Buf, EngineInstance, Instant};
 
 use crate::api::{IoId, IoResult, Output};
 use crate::error::StoreError;
@@ -54,14 +54,31 @@ pub(super) type HeadBlock = (ReplicaIndex, LogicalBlock);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Ticket(pub(super) u64);
 
+/// How a read treats the blocks that it cannot verify.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReadMode {
+    /// They are served. If a concurrent write to the block is the reason, the read is first repeated up to
+    /// this many times.
+    Serve { retries: u32 },
+    /// Their checksums are learned, because the data are being compared with another replica.
+    Learn,
+}
+
 /// Why data is read.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Purpose {
-    /// For the part of request `op` that starts at its byte `at`, with this many `retries` left.
+    /// For the part of request `op` that starts at its byte `at`.
     Request {
         op: Key,
         at: u32,
-        retries: u32,
+        mode: ReadMode,
+    },
+    /// Likewise; see `Pool::check`.
+    Check {
+        op: Key,
+        at: u32,
+        key: EngineInstance,
+        trust: bool,
     },
     Merge(FamilyExtent),
 }
@@ -94,6 +111,13 @@ pub(super) enum Io {
         offset: u64,
         crcs: BlockCrcs,
         of: (ReplicaIndex, u64),
+    },
+    /// The repair of the block at pool `offset`, on behalf of replica `index`.
+    Repair {
+        op: Key,
+        index: ReplicaIndex,
+        offset: u64,
+        crc: u32,
     },
     Read(DataRead),
     MergeWrite {

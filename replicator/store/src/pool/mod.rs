@@ -13,6 +13,7 @@
 mod catalog;
 mod checksums;
 mod completion;
+mod damage;
 mod flush_predictor;
 mod growth;
 mod holes;
@@ -22,6 +23,7 @@ mod reads;
 mod redirected;
 mod space;
 mod sync;
+mod unverified;
 mod writeback;
 
 use std::ops::Range;
@@ -35,7 +37,7 @@ use self::checksums::Owner;
 pub(crate) use self::completion::{Completion, Verdict};
 pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
-pub(crate) use self::io::{EIO, FamilyExtent};
+pub(crate) use self::io::{EIO, FamilyExtent, ReadMode};
 use self::io::{InFlight, Io, Outcome, Purpose};
 use self::journal::Wake;
 pub(crate) use self::journal::{Areas, Journal, RecordSeq, Waiter};
@@ -44,6 +46,7 @@ use self::redirected::RedirectedBlocks;
 use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
 use self::sync::{SyncWake, Syncs};
+pub(crate) use self::unverified::Unverified;
 use self::writeback::{Job, Writeback};
 use crate::api::{IoId, IoResult, Output, PoolStats};
 use crate::format::checksum_page::known;
@@ -51,6 +54,7 @@ use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, Version};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
+use crate::format::superblock::Shutdown;
 use crate::slab::Key;
 use crate::state::PoolState;
 
@@ -64,6 +68,7 @@ pub(crate) struct Pool {
     journal: Journal,
     space: Space,
     checksums: ChecksumTable,
+    unverified: Unverified,
     writeback: Writeback,
     syncs: Syncs,
     redirected: RedirectedBlocks,
@@ -79,6 +84,7 @@ impl Pool {
         journal: Journal,
         growth: Growth,
         checksums: ChecksumTable,
+        unverified: Unverified,
         catalog: CatalogWriter,
         boot: BootId,
         preallocated: bool,
@@ -96,6 +102,7 @@ impl Pool {
             growth,
             reads: Reads::default(),
             checksums,
+            unverified,
             writeback: Writeback::default(),
             syncs,
             catalog,
@@ -142,9 +149,8 @@ impl Pool {
         self.checksums.look_up((offset, BLOCK), read).iter().all(Option::is_some)
     }
 
-    /// See [`crate::Store::unverified_bytes`].
-    pub(crate) fn unverified_bytes(&self) -> u64 {
-        self.checksums.distrusted_bytes()
+    pub(crate) fn unverified(&self) -> &Unverified {
+        &self.unverified
     }
 
     /// All statistics except the request counters.
@@ -171,7 +177,9 @@ impl Pool {
             Change::Delete => {
                 self.checksums.remove_replica(index);
                 self.syncs.remove_replica(index);
+                self.unverified.remove_replica(index);
             }
+            Change::SnapshotsOnly => self.unverified.remove_replica(index),
             _ => {}
         }
         if planted(Bug::ReuseBeforeUnmapped) {
@@ -291,6 +299,23 @@ impl Pool {
         self.writeback.enqueue(Job::Barrier(op));
     }
 
+    /// Wakes `waiter` when the finished writes of all replicas and all checksums are durable.
+    pub(crate) fn write_back_all(&mut self, waiter: Waiter) {
+        self.writeback.enqueue(Job::All(waiter));
+    }
+
+    /// Records in the superblocks that no stored checksum is outdated. No data may be written after the
+    /// preceding [`Self::write_back_all`] began.
+    pub(crate) fn shut_down(&mut self) {
+        let clean = self.unverified.is_empty();
+        self.journal.shut_down(if clean { Shutdown::Clean } else { Shutdown::CleanWithUnverified });
+    }
+
+    /// All blocks of this region have a trusted checksum again, or are known to be damaged.
+    pub(crate) fn set_verified(&mut self, index: ReplicaIndex, region: Region) {
+        self.unverified.remove(index, region);
+    }
+
     /// See [`Writeback::poll_memory`].
     pub(crate) fn poll_memory(&mut self, op: Key) -> bool {
         self.writeback.poll_memory(&self.checksums, op)
@@ -338,6 +363,19 @@ impl Pool {
         out: &mut Vec<Output>,
     ) -> u32 {
         self.log_redirected(index, offset, data, crcs);
+        self.write_in_place(op, index, offset, data, crcs, out)
+    }
+
+    /// The part of [`Self::write`] that follows the records of redirected blocks.
+    fn write_in_place(
+        &mut self,
+        op: Key,
+        index: ReplicaIndex,
+        offset: u64,
+        data: &Buf,
+        crcs: &BlockCrcs,
+        out: &mut Vec<Output>,
+    ) -> u32 {
         let all = data.len() as u64;
         let (mut done, mut writes) = (0, 0);
         while done < all
@@ -355,18 +393,16 @@ impl Pool {
         writes
     }
 
-    /// Reads and verifies `span`, which starts `at` bytes into request `op`. If a concurrent
-    /// write to the same block makes verification inconclusive, the read is repeated up to
-    /// `retries` times.
+    /// Reads and verifies `span`, which starts `at` bytes into request `op`.
     pub(crate) fn read(
         &mut self,
         op: Key,
         at: u32,
         span: (u64, u64),
-        retries: u32,
+        mode: ReadMode,
         out: &mut Vec<Output>,
     ) {
-        let purpose = Purpose::Request { op, at, retries };
+        let purpose = Purpose::Request { op, at, mode };
         reads::begin(purpose, span, span, &mut self.checksums, &mut self.space, &mut self.ios, out);
     }
 
@@ -418,6 +454,11 @@ impl Pool {
                 self.checksums.set(Owner::Replica(index), (offset, crcs.bytes()), words);
                 self.space.unpin((offset, crcs.bytes()));
                 Some(Completion::Write { op })
+            }
+            Io::Repair { op, index, offset, crc } => {
+                self.checksums.repaired(index, offset, crc);
+                self.space.unpin((offset, BLOCK));
+                Some(Completion::Repair { op })
             }
             Io::Read(read) => {
                 self.reads.data_arrived(read, whole(done, buf, read.span.1));

@@ -6,7 +6,7 @@ use types::Buf;
 
 use super::checksums::ChecksumTable;
 use super::completion::{Completion, Verdict};
-use super::io::{DataRead, InFlight, Io, Purpose};
+use super::io::{DataRead, InFlight, Io, Purpose, ReadMode};
 use super::space::Space;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
@@ -52,13 +52,22 @@ impl Reads {
             }
             let completion = match read.purpose {
                 Purpose::Merge(extent) => Some(Completion::MergeRead { extent, done }),
-                Purpose::Request { op, at, retries } => owner(op).and_then(|owner| {
-                    let verdict = judge(checksums, owner, &read, done, retries > 0);
-                    if verdict.is_none() {
-                        let purpose = Purpose::Request { op, at, retries: retries - 1 };
+                Purpose::Request { op, at, mode } => owner(op).and_then(|owner| {
+                    let verdict = judge(checksums, owner, &read, done, mode);
+                    if let (None, ReadMode::Serve { retries }) = (&verdict, mode) {
+                        let mode = ReadMode::Serve { retries: retries - 1 };
+                        let purpose = Purpose::Request { op, at, mode };
                         begin(purpose, read.span, read.pinned, checksums, space, ios, out);
                     }
                     Some(Completion::Read { op, at, verdict: verdict? })
+                }),
+                Purpose::Check { op, at, key, trust } => owner(op).map(|owner| {
+                    let data = done.as_ref().ok().map(Buf::as_slice);
+                    let mut blocks = checksums.inspect(read.ticket, read.span, data, key);
+                    if trust {
+                        checksums.trust(owner, read.ticket, read.span, &mut blocks);
+                    }
+                    Completion::Check { op, at, blocks, data: done }
                 }),
             };
             checksums.read_ended(read.ticket, read.pinned);
@@ -85,14 +94,13 @@ pub(super) fn begin(
     out.push(ios.read(Io::Read(DataRead { purpose, span, pinned, ticket }), span));
 }
 
-/// Verifies the data of a read, and learns any checksums that were unknown. Returns `None` if the
-/// read should be repeated.
+/// Verifies the data of a read. Returns `None` if the read should be repeated.
 fn judge(
     checksums: &mut ChecksumTable,
     owner: ReplicaIndex,
     read: &DataRead,
     done: Result<Buf, i32>,
-    may_repeat: bool,
+    mode: ReadMode,
 ) -> Option<Verdict> {
     let data = match done {
         Ok(data) => data,
@@ -100,12 +108,14 @@ fn judge(
     };
     let crcs = BlockCrcs::of(data.as_slice());
     let found = checksums.verify(read.ticket, read.span.0, data.as_slice(), &crcs);
-    if found.inconclusive && may_repeat {
+    if found.inconclusive && matches!(mode, ReadMode::Serve { retries: 1.. }) {
         return None;
     }
     if let Some(within) = found.corrupt {
         return Some(Verdict::Mismatch(within));
     }
-    checksums.learn(owner, &found.unknown);
+    if let ReadMode::Learn = mode {
+        checksums.learn(owner, &found.unknown);
+    }
     Some(Verdict::Good(data, crcs.whole()))
 }

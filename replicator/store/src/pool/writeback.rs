@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 
 use types::Buf;
 
-use super::checksums::{ChecksumTable, Owner};
+use super::checksums::{ChecksumTable, Owner, Scope};
 use super::io::{InFlight, Io};
 use super::journal::Waiter;
 use super::sync::{SyncWake, Syncs};
@@ -32,6 +32,8 @@ pub(super) enum Job {
     Merges,
     /// The changes take too much memory.
     Memory,
+    /// The pool is about to be shut down.
+    All(Waiter),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -136,15 +138,20 @@ impl Writeback {
         }
         loop {
             let (job, from) = self.jobs.pop_front()?;
-            let (owner, waiter, needs_sync) = match job {
+            let (scope, waiter, needs_sync) = match job {
                 Job::Barrier(key) => {
                     let Some(index) = replica(key) else { continue };
-                    (Some(Owner::Replica(index)), Some(Waiter::Op(key)), syncs.is_needed(index))
+                    (
+                        Scope::Of(Owner::Replica(index)),
+                        Some(Waiter::Op(key)),
+                        syncs.is_needed(index),
+                    )
                 }
-                Job::Merges => (Some(Owner::Merges), Some(Waiter::Merges), true),
-                Job::Memory => (None, None, false),
+                Job::Merges => (Scope::Of(Owner::Merges), Some(Waiter::Merges), true),
+                Job::Memory => (Scope::Changed, None, false),
+                Job::All(waiter) => (Scope::All, Some(waiter), true),
             };
-            let (pages, next) = checksums.begin_batch(owner, from);
+            let (pages, next) = checksums.begin_batch(scope, from);
             match job {
                 Job::Barrier(key) if pages.is_empty() && !needs_sync => return Some(key),
                 Job::Memory if pages.is_empty() => {

@@ -160,6 +160,7 @@ fn superblocks() {
         generation: GENERATION,
         reserved: Generation(6),
         features: 0,
+        shutdown: crate::format::superblock::Shutdown::Unclean,
     };
     let whole = superblock.encode();
     let valid = whole.as_slice()[..144].to_vec();

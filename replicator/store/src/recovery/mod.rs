@@ -25,8 +25,8 @@ use crate::error::OpenError;
 use crate::format::label;
 use crate::format::layout::{Area, Generation, Layout, Lsn, PARTITION_START, PROBED};
 use crate::format::lost::MarkerSecret;
-use crate::format::superblock::Superblock;
-use crate::pool::{Areas, ChecksumTable, Growth, Journal, Pool};
+use crate::format::superblock::{Shutdown, Superblock};
+use crate::pool::{Areas, ChecksumTable, Growth, Journal, Pool, Unverified};
 use crate::state::PoolState;
 
 /// Parameters of [`format()`].
@@ -106,6 +106,7 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
         generation,
         reserved: generation,
         features: 0,
+        shutdown: Shutdown::Unclean,
     };
     activate(disk, &superblock, &PoolState::new(layout), &mut Areas::default(), Lsn(1))?;
     write_label(disk, options.pool)
@@ -232,13 +233,16 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     superblock.area = area;
     superblock.generation = generation;
     superblock.reserved = generation;
+    let checksums = ChecksumTable::new(&superblock, &state, options.checksum_cache);
+    let unverified = Unverified::new(&state, superblock.shutdown);
+    superblock.shutdown = Shutdown::Unclean;
     activate(disk, &superblock, &state, &mut areas, next)?;
     let catalog = catalog::recover(disk, layout)?;
-    let checksums = ChecksumTable::new(&superblock, &state, options.checksum_cache);
     Ok(Pool::new(
         Journal::new(superblock, state, areas, next),
         Growth::new(disk.sector_size()),
         checksums,
+        unverified,
         catalog,
         options.boot,
         options.preallocated,

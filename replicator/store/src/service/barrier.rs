@@ -13,7 +13,7 @@
 //! minutes.
 
 use types::plant::{Bug, planted};
-use types::{EraStamp, SnapshotId};
+use types::{Era, EraStamp, SnapshotId};
 use wire::{Reply, WireError};
 
 use super::op::{Op, OpKind};
@@ -33,6 +33,12 @@ pub(super) fn close_era(
     let repeated = stamp <= pool.state()[caller.replica].attrs().last_closed;
     if repeated && pool.journal().is_durable(pool.journal().last()) {
         return sessions.reply(pool, caller, Reply::Done, out);
+    }
+    // Unverified regions move on to the next era, so that another restart lists them again.
+    let next = EraStamp { era: Era(stamp.era.0.saturating_add(1)), ..stamp };
+    let unverified: Vec<u32> = pool.unverified().regions(caller.replica, 0).collect();
+    for run in unverified.chunk_by(|a, b| a + 1 == *b) {
+        pool.record_intent(caller.replica, run[0]..run[0] + run.len() as u32, next);
     }
     pool.after_writeback(sessions.begin(caller, OpKind::CloseEra { stamp }));
 }

@@ -6,6 +6,7 @@
 
 mod admin;
 mod barrier;
+mod check;
 mod dirty;
 mod flush;
 mod gather;
@@ -15,21 +16,24 @@ mod merge;
 mod op;
 mod query;
 mod read;
+mod repair;
 mod revert;
 mod salvage;
 mod sessions;
+mod shutdown;
 mod streams;
 mod write;
 mod zeroes;
 
-use types::EraStamp;
+use types::{BLOCK, EraStamp};
 use wire::{Reply, Request, SyncPoint, WireError};
 
 use self::dirty::DirtyBitmaps;
 use self::flush::Flushes;
 use self::merge::Merges;
-use self::op::{Op, OpKind};
+use self::op::{Content, Op, OpKind, Scope};
 use self::sessions::{Caller, Sessions};
+use self::shutdown::ShutdownProgress;
 use self::streams::Streams;
 use crate::api::{Admin, Event, Input, Output};
 use crate::pool::{Completion, Pool, Waiter};
@@ -44,6 +48,7 @@ pub(crate) struct Service {
     streams: Streams,
     flushes: Flushes,
     dirty: DirtyBitmaps,
+    shutdown: ShutdownProgress,
 }
 
 impl Service {
@@ -59,6 +64,10 @@ impl Service {
             pool.state().families().for_each(|(index, _)| self.merges.reclaim(pool, index));
         }
         match input {
+            Input::Open { session, .. } if self.shutdown.has_begun() => {
+                let reason = "the pool is being shut down".to_owned();
+                sessions::refuse(session, WireError::Refused { reason }, out);
+            }
             Input::Open { session, hello } => sessions.open(pool, session, &hello, out),
             Input::Request { session, seq, request } => {
                 if let Some(caller) = sessions.admit(pool, session, seq, &request, out)
@@ -80,6 +89,12 @@ impl Service {
             }
             Input::Admin { op, admin: Admin::Probe } if pool.failed().is_none() => {
                 out.push(pool.probe(op))
+            }
+            Input::Admin { op, admin: Admin::WriteBack } if pool.failed().is_none() => {
+                pool.write_back_all(Waiter::Admin(op))
+            }
+            Input::Admin { op, admin: Admin::Shutdown } if pool.failed().is_none() => {
+                self.shutdown.begin(sessions, op, out)
             }
             Input::Admin { op, admin } => {
                 let shrinks = match admin {
@@ -122,8 +137,27 @@ impl Service {
                 let stamp = stamp(era);
                 let crcs = write::check_data(replica, offset, &data, crc, stamp)?;
                 self.dirty.written(caller.replica, offset..offset + data.len() as u64);
-                let key = sessions.begin(caller, OpKind::Write { offset, data, crcs, stamp });
+                let content = Content::Data(data, crcs);
+                let key = sessions.begin(caller, OpKind::Write { offset, content, stamp });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
+            }
+            Request::MarkLost { offset, era } => {
+                let stamp = stamp(era);
+                write::check(replica, "lost block", (offset, BLOCK), stamp)?;
+                self.dirty.written(caller.replica, offset..offset + BLOCK);
+                let key =
+                    sessions.begin(caller, OpKind::Write { offset, content: Content::Lost, stamp });
+                write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
+            }
+            Request::Check { snapshot, base, offset, len, trust } => {
+                let scope = Scope { snapshot, base, offset, len: len.into(), trust };
+                check::begin(pool, sessions, caller, scope, out)?
+            }
+            Request::Repair { snapshot, offset, data } => {
+                repair::begin(pool, sessions, caller, (snapshot, offset), data, out)?
+            }
+            Request::Unverified { first } => {
+                sessions.reply(pool, caller, query::unverified(pool, caller.replica, first), out)
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
                 write::check(replica, "discard", (offset, len), stamp(era))?;
@@ -203,7 +237,10 @@ impl Service {
 
     fn completed(&mut self, pool: &mut Pool, completion: Completion, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
-        if matches!(completion, Completion::Write { .. } | Completion::Read { .. }) {
+        if matches!(
+            completion,
+            Completion::Write { .. } | Completion::Read { .. } | Completion::Check { .. }
+        ) {
             self.merges.note_use();
         }
         match completion {
@@ -211,6 +248,13 @@ impl Service {
             Completion::Read { op, at, verdict } => {
                 read::ended(pool, sessions, op, at, verdict, out)
             }
+            Completion::Check { op, at, blocks, data } => match sessions.op(op).map(Op::kind) {
+                Some(OpKind::Repair(_)) => {
+                    repair::read_ended(pool, sessions, op, blocks[0], data.as_ref().ok(), out)
+                }
+                _ => check::read_ended(pool, sessions, (op, at), &blocks, &data, out),
+            },
+            Completion::Repair { op } => sessions.finish(pool, op, Reply::Done, out),
             Completion::MergeRead { extent, done } => {
                 self.merges.read_ended(pool, sessions, extent, done, out)
             }
@@ -221,6 +265,7 @@ impl Service {
                         Waiter::Op(key) => self.advance(pool, key, out),
                         Waiter::Admin(op) => out.push(Output::AdminDone { op, result: Ok(()) }),
                         Waiter::Seal(index) => self.sessions.try_seal(pool, index, out),
+                        Waiter::Shutdown => pool.shut_down(),
                         Waiter::Merges => self.merges.synced(pool),
                     }
                 }
@@ -245,6 +290,9 @@ impl Service {
             OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
             OpKind::MarkIntent { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
+            // It waits only for its own disk I/O.
+            OpKind::Check(_) => {}
+            OpKind::Repair(_) => repair::start(pool, sessions, key, out),
             OpKind::Record => sessions.finish(pool, key, Reply::Done, out),
             OpKind::Flush => flushes.advance(pool, sessions, key, out),
             OpKind::CloseEra { .. } | OpKind::Snapshot { .. } | OpKind::Close => {
@@ -268,6 +316,7 @@ impl Service {
         }
         pool.refill(out);
         self.merges.pump(pool, &mut self.sessions, out);
+        self.shutdown.pump(pool, &self.sessions, out);
         while let Some(key) = pool.writeback(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);
         }

@@ -1,7 +1,7 @@
 //! The progress of a request that could not be answered immediately.
 
-use types::{Buf, EraStamp, SnapshotId};
-use wire::WireError;
+use types::{Buf, EngineInstance, EraStamp, SnapshotId};
+use wire::{Block, WireError};
 
 use super::gather::{Hashes, ReadData};
 use crate::format::crcs::BlockCrcs;
@@ -12,8 +12,7 @@ use crate::pool::RecordSeq;
 pub(super) enum OpKind {
     Write {
         offset: u64,
-        data: Buf,
-        crcs: BlockCrcs,
+        content: Content,
         stamp: EraStamp,
     },
     /// Discard and write-zeroes.
@@ -44,6 +43,8 @@ pub(super) enum OpKind {
         /// The replica's mutation count when the request arrived.
         mutations: u64,
     },
+    Check(Check),
+    Repair(Repair),
     Flush,
     CloseEra {
         stamp: EraStamp,
@@ -51,7 +52,59 @@ pub(super) enum OpKind {
     Close,
 }
 
+/// The fields of [`wire::Request::Check`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Scope {
+    pub(super) snapshot: Option<SnapshotId>,
+    pub(super) base: Option<SnapshotId>,
+    pub(super) offset: u64,
+    pub(super) len: u64,
+    pub(super) trust: bool,
+}
+
+/// A check in progress.
+#[derive(Debug)]
+pub(super) struct Check {
+    pub(super) scope: Scope,
+    /// The key of the hashes.
+    pub(super) instance: EngineInstance,
+    /// Empty if all are shared.
+    pub(super) blocks: Vec<Block>,
+}
+
+/// A repair in progress.
+#[derive(Clone, Debug)]
+pub(super) struct Repair {
+    pub(super) snapshot: Option<SnapshotId>,
+    pub(super) offset: u64,
+    pub(super) data: Buf,
+    /// The pool offset of the block, once it is being read.
+    pub(super) stored: Option<u64>,
+}
+
+/// What a write stores.
+#[derive(Clone, Debug)]
+pub(super) enum Content {
+    Data(Buf, BlockCrcs),
+    /// The marker of one lost block.
+    Lost,
+}
+
+impl Content {
+    pub(super) fn bytes(&self) -> u64 {
+        match self {
+            Self::Data(data, _) => data.len() as u64,
+            Self::Lost => types::BLOCK,
+        }
+    }
+}
+
 impl OpKind {
+    /// Whether the request may access extents that its replica shares with others.
+    pub(super) fn uses_shared_extents(&self) -> bool {
+        matches!(self, Self::Read { .. } | Self::Hash { .. } | Self::Check(_) | Self::Repair(_))
+    }
+
     /// Whether the request may change the head's data.
     pub(super) fn mutates(&self) -> bool {
         matches!(self, Self::Write { .. } | Self::Zeroes { .. })

@@ -6,6 +6,7 @@ use wire::{Reply, StoredSnapshot, WireError};
 
 use crate::format::checkpoint::Snapshot;
 use crate::format::layout::{Region, ReplicaIndex, regions};
+use crate::pool::Pool;
 use crate::state::{PoolState, ReplicaState};
 
 /// The number of regions examined for one reply to `Allocated` or `Changed`.
@@ -108,6 +109,13 @@ fn page(
         regions: (first..end).filter(holds).collect(),
         next: (end < count).then_some(end),
     }
+}
+
+/// Lists the unverified regions from `first` on, as many as fit in a reply.
+pub(super) fn unverified(pool: &Pool, index: ReplicaIndex, first: u32) -> Reply {
+    let mut all = pool.unverified().regions(index, first);
+    let regions = all.by_ref().take(MAX_REGIONS).collect();
+    Reply::Regions { regions, next: all.next() }
 }
 
 pub(super) fn snapshots(replica: &ReplicaState) -> Reply {

@@ -1,4 +1,4 @@
-//! Read and hash requests. Their only side effect is that unknown checksums are learned.
+//! Read and hash requests. Their only side effect is that a hash request learns unknown checksums.
 //!
 //! A bad sector fails the request and is reported, but the pool stays open, and the engine can use
 //! another replica. Only a disk that cannot be read at all closes the pool (R13).
@@ -10,7 +10,7 @@ use super::gather::{Hashes, ReadData};
 use super::op::{Op, OpKind};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::{Event, Output};
-use crate::pool::{Pool, Verdict};
+use crate::pool::{Pool, ReadMode, Verdict};
 use crate::slab::Key;
 
 /// Longest range hashed by one request, in bytes.
@@ -48,7 +48,7 @@ pub(super) fn data(
             continue;
         };
         sessions.submitted(key, 1);
-        pool.read(key, done as u32, span, MAX_READ_RETRIES, out);
+        pool.read(key, done as u32, span, ReadMode::Serve { retries: MAX_READ_RETRIES }, out);
         done += span.1;
     }
     advance(pool, sessions, key, out);
@@ -82,7 +82,9 @@ pub(super) fn hashes(
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     while let Some(reads) = sessions.op_mut(key).and_then(|op| next_block(pool, op)) {
         sessions.submitted(key, reads.len() as u32);
-        reads.into_iter().for_each(|(at, span)| pool.read(key, at, span, 0, out));
+        for (at, span) in reads {
+            pool.read(key, at, span, ReadMode::Learn, out);
+        }
     }
     let reply = match sessions.op_mut(key).filter(|op| op.io() == 0).map(Op::kind_mut) {
         Some(OpKind::Read { data, .. }) => data.take_reply(),

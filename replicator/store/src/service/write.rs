@@ -14,7 +14,7 @@ use types::{Buf, EraStamp, MAX_IO, REGION, in_bounds};
 use wire::{Reply, WireError};
 
 use super::merge::Merges;
-use super::op::OpKind;
+use super::op::{Content, OpKind};
 use super::sessions::{Sessions, invalid};
 use super::streams::Streams;
 use crate::api::Output;
@@ -85,9 +85,10 @@ pub(super) fn start(
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Write { offset, ref data, ref crcs, stamp } = *op.kind() else { return };
-    let (index, data, crcs) = (op.replica(), data.clone(), crcs.clone());
-    let end = offset + data.len() as u64;
+    let OpKind::Write { offset, ref content, stamp } = *op.kind() else { return };
+    let index = op.replica();
+    let content = content.clone();
+    let end = offset + content.bytes();
     let mut gate = pool.mark_in_use(index);
     let is_marked = |at| pool.state()[index].intent(Region(at)) >= stamp;
     let missed =
@@ -108,7 +109,10 @@ pub(super) fn start(
     if !prepare_extents(pool, sessions, merges, key, index, &[(offset, end)], out) {
         return;
     }
-    let writes = pool.write(key, index, offset, &data, &crcs, out);
+    let writes = match &content {
+        Content::Data(data, crcs) => pool.write(key, index, offset, data, crcs, out),
+        Content::Lost => pool.write_lost(key, index, offset, out),
+    };
     let logical_range = pool.state().layout().logical_range(offset, end);
     let record = if planted(Bug::AckBeforeMap) {
         RecordSeq::NONE

@@ -158,7 +158,11 @@ impl Counted {
         let Reply::Regions { regions, .. } = self.ask(Request::Intents { above, first: 0 }) else {
             panic!("no regions")
         };
-        let unverified = store::open(&mut self.disk, &open_options(2)).unwrap().unverified_bytes();
+        let unverified = store::open(&mut self.disk, &open_options(2))
+            .unwrap()
+            .unverified()
+            .first()
+            .map_or(0, |(_, bytes)| *bytes);
         assert_eq!(unverified, regions.len() as u64 * MIB);
         unverified / MIB
     }

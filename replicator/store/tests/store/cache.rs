@@ -105,14 +105,18 @@ fn writes_wait_when_their_checksums_cannot_be_written_back() {
 #[test]
 fn outdated_checksums_that_were_never_loaded_do_not_outlive_their_era() {
     let (mut node, session) = cold(false);
-    assert_eq!(node.store.unverified_bytes(), SIZE);
+    assert_eq!(node.store.unverified()[0].1, SIZE);
     assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
     let mut node = node.crash(&mut Rng::new(1), 2);
     let (session, _) = node.attach(1, 3, Role::Engine);
     for at in 0..SIZE / MIB {
         assert_eq!(node.read(session, at * MIB, MIB as u32), filled(MIB, 1));
+        node.ask(session, Request::Hash { offset: at * MIB, len: MIB });
     }
-    assert!((0..SIZE / MIB).all(|at| node.verifies(at * MIB)), "the reads taught the checksums");
+    assert!(
+        (0..SIZE / MIB).all(|at| node.verifies(at * MIB)),
+        "the comparison taught the checksums"
+    );
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod cache;
 mod catalog;
 mod clones;
 mod cost;
+mod damage;
 mod dirty;
 mod disk;
 mod disk_errors;

@@ -1,11 +1,13 @@
 //! Copies one region, or part of one, to a resync target (R19, R21). It hashes the range on both
-//! sides, reads the blocks that differ from the source, and writes them to the target.
+//! sides, reads the blocks that differ from the source, and writes them to the target. If either side has a
+//! bad block, the range is [salvaged](salvage) instead.
 
+use super::hashes::Hashes;
+use super::salvage::{self, Action};
 use super::what_to_copy;
-use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
-use crate::jobs::hashes::Hashes;
-use types::{Buf, SnapshotId, crc32c};
-use wire::{Reply, Request, WireError};
+use crate::core::{Answer, Core, Job, Mask, Member, Outcome, Purpose, is_unreadable};
+use types::{BLOCK, Buf, SnapshotId, crc32c};
+use wire::{Block, Digest, Reply, Request, WireError};
 
 /// `len` bytes at `offset` of the live volume (the head), or of a snapshot that the target is
 /// missing.
@@ -26,31 +28,51 @@ pub(super) enum Copied {
     All,
     /// The source has deleted the snapshot.
     SnapshotGone,
-    SourceUnreadable,
-    Failed,
+    /// For this human-readable reason.
+    Failed(String),
+}
+
+enum Stage {
+    Hashing(Hashes),
+    Copying,
+    /// A bad block was met, and the requests in flight are ending.
+    Interrupted,
+    /// The state of each block is being requested. These members have reported it.
+    Checking(Vec<(usize, Vec<Block>)>),
+    Salvaging,
 }
 
 pub(super) struct RegionCopy {
     region: Region,
     purpose: Purpose,
-    hashes: Hashes,
+    stage: Stage,
     /// The offsets and lengths that may differ, if the dirty bitmaps make hashing unnecessary.
     known: Option<Vec<(u64, u64)>>,
-    /// Whether the comparison is over and data is being copied.
-    copying: bool,
-    /// The number of reads and writes in flight.
+    /// The number of requests in flight.
     in_flight: u32,
+    is_source_damaged: bool,
 }
 
 impl RegionCopy {
     pub fn new(id: u64, region: Region, known: Option<Vec<(u64, u64)>>) -> Self {
         let both = Mask::one(region.target).with(Mask::one(region.source));
-        let (purpose, hashes) = (Purpose::Job(Job::Copy(id)), Hashes::new(both, region.len));
-        Self { region, purpose, hashes, known, copying: false, in_flight: 0 }
+        Self {
+            region,
+            purpose: Purpose::Job(Job::Copy(id)),
+            stage: Stage::Hashing(Hashes::new(both, region.len)),
+            known,
+            in_flight: 0,
+            is_source_damaged: false,
+        }
     }
 
     pub fn region(&self) -> Region {
         self.region
+    }
+
+    /// Whether the source has failed to read a block.
+    pub fn is_source_damaged(&self) -> bool {
+        self.is_source_damaged
     }
 
     /// Requests the hashes from both sides, or reads at once if the differences are known. The
@@ -58,110 +80,212 @@ impl RegionCopy {
     pub fn begin(&mut self, core: &mut Core) {
         let Region { target, source, snapshot, offset, len } = self.region;
         if let Some(extents) = self.known.take() {
-            self.read(core, extents);
+            self.copy(core, extents);
         } else if let Some(snapshot) = snapshot {
-            core.send_to(source, self.purpose, Request::HashSnapshot { snapshot, offset, len });
-            core.send_to(target, self.purpose, Request::Hash { offset, len });
+            self.send(core, source, Request::HashSnapshot { snapshot, offset, len });
+            self.send(core, target, Request::Hash { offset, len });
         } else {
-            core.send_to_all(self.hashes.asked(), self.purpose, Request::Hash { offset, len });
+            self.in_flight = 2;
+            let both = Mask::one(target).with(Mask::one(source));
+            core.send_to_all(both, self.purpose, Request::Hash { offset, len });
         }
     }
 
     /// Handles an answer, and adds the bytes that the target has written to `copied`.
     pub fn answered(&mut self, core: &mut Core, answer: Answer, copied: &mut u64) -> Copied {
-        match answer.outcome {
-            Outcome::Replied(Reply::Hashes(hashes)) if self.hashes.fit(&hashes) => {
-                self.hashed(core, answer.member, Some(hashes))
+        let Answer { member, request, outcome, .. } = answer;
+        self.in_flight -= 1;
+        match (outcome, request, &mut self.stage) {
+            (Outcome::Disconnected, ..) => {
+                return Copied::Failed("a replica was disconnected".into());
             }
-            Outcome::Replied(Reply::Data { data, crc }) => match answer.request {
-                Some(Request::Read { offset, len } | Request::ReadSnapshot { offset, len, .. }) => {
-                    self.write(core, (offset, len), &data, crc)
+            (Outcome::Refused(error), request, _) => {
+                if let Some(end) = self.refused(core, member, request.as_ref(), &error) {
+                    return end;
                 }
-                _ => Copied::NotYet,
-            },
-            Outcome::Replied(Reply::Done) if self.in_flight > 0 => {
-                self.in_flight -= 1;
-                *copied += match answer.request {
-                    Some(Request::Write { data, .. }) => data.len() as u64,
-                    Some(Request::WriteZeroes { len, .. }) => len,
-                    _ => 0,
+            }
+            (_, _, Stage::Interrupted) => {}
+            (Outcome::Replied(Reply::Hashes(found)), _, Stage::Hashing(hashes))
+                if hashes.fit(&found) =>
+            {
+                self.hashed(core, member, Some(found));
+            }
+            (Outcome::Replied(Reply::Blocks(blocks)), _, Stage::Checking(reports))
+                if blocks.is_empty() || blocks.len() as u64 == self.region.len / BLOCK =>
+            {
+                reports.push((member, blocks));
+            }
+            (
+                Outcome::Replied(Reply::Data { data, crc }),
+                Some(Request::Read { offset, len } | Request::ReadSnapshot { offset, len, .. }),
+                _,
+            ) => {
+                // A local source computed the checksum from this very buffer, so there is nothing to
+                // verify.
+                let is_local = core.member(member).is_local();
+                if data.len() != len as usize || !is_local && crc32c(data.as_slice()) != crc {
+                    return Copied::Failed("data were damaged in transit".into());
+                }
+                self.write(core, offset, &data, crc);
+            }
+            (Outcome::Replied(Reply::Done), Some(request), _) if request.is_change() => {
+                *copied += match request {
+                    Request::Write { data, .. } => data.len() as u64,
+                    Request::WriteZeroes { len, .. } => len,
+                    _ => BLOCK,
                 };
-                if self.in_flight == 0 { Copied::All } else { Copied::NotYet }
             }
-            Outcome::Refused(error) => self.refused(core, answer.member, &error),
-            Outcome::Replied(_) | Outcome::Disconnected => Copied::Failed,
+            (Outcome::Replied(_), ..) => {
+                return Copied::Failed("a reply did not match its request".into());
+            }
         }
+
+        if self.in_flight == 0 {
+            match core::mem::replace(&mut self.stage, Stage::Salvaging) {
+                Stage::Interrupted => self.check(core),
+                Stage::Checking(reports) => self.salvage(core, &reports),
+                Stage::Hashing(_) | Stage::Copying | Stage::Salvaging => {}
+            }
+        }
+        if self.in_flight == 0 { Copied::All } else { Copied::NotYet }
     }
 
-    fn refused(&mut self, core: &mut Core, member: usize, error: &WireError) -> Copied {
-        let (by_source, hashing) = (member == self.region.source, !self.copying);
-        match self.region.snapshot {
-            // Data that the target cannot read is simply overwritten.
-            _ if !by_source && hashing && is_unreadable(error) => self.hashed(core, member, None),
-            // Only while hashing. Later, writes to the target may be in flight, and nothing would
-            // wait for them.
-            Some(_) if by_source && hashing && *error == WireError::NoSnapshot => {
-                Copied::SnapshotGone
-            }
-            None if by_source && is_unreadable(error) => Copied::SourceUnreadable,
-            _ => Copied::Failed,
+    /// Returns `None` if the copy can continue.
+    fn refused(
+        &mut self,
+        core: &mut Core,
+        member: usize,
+        request: Option<&Request>,
+        error: &WireError,
+    ) -> Option<Copied> {
+        let Region { source, target, .. } = self.region;
+        let is_comparing = matches!(self.stage, Stage::Hashing(_) | Stage::Checking(_));
+        // Only while comparing. Later, writes to the target may be in flight, and nothing would wait for
+        // them.
+        if member == source && is_comparing && *error == WireError::NoSnapshot {
+            return Some(Copied::SnapshotGone);
         }
+        if is_unreadable(error) && request.is_none_or(Request::is_read) {
+            self.is_source_damaged |= member == source;
+            let can_salvage =
+                [source, target].iter().all(|side| core.member(*side).supports_checks());
+            match self.stage {
+                Stage::Hashing(_) | Stage::Copying | Stage::Interrupted if can_salvage => {
+                    self.stage = Stage::Interrupted;
+                    return None;
+                }
+                // Data that the target cannot read is simply overwritten.
+                Stage::Hashing(_) if member == target => {
+                    self.hashed(core, member, None);
+                    return None;
+                }
+                _ => {}
+            }
+        }
+        let side = if member == target { "target" } else { "source" };
+        Some(Copied::Failed(format!("on the {side}: {error}")))
     }
 
-    fn hashed(&mut self, core: &mut Core, member: usize, hashes: Option<Vec<u128>>) -> Copied {
-        let Some(difference) = self.hashes.add(member, hashes) else { return Copied::NotYet };
-        let extents = what_to_copy::extents(self.region.offset, self.region.len, difference);
-        if extents.is_empty() {
-            return Copied::All;
+    fn hashed(&mut self, core: &mut Core, member: usize, found: Option<Vec<u128>>) {
+        let Stage::Hashing(hashes) = &mut self.stage else { return };
+        if let Some(difference) = hashes.add(member, found) {
+            self.copy(core, what_to_copy::extents(self.region.offset, self.region.len, difference));
         }
-        self.read(core, extents);
-        Copied::NotYet
     }
 
     /// Sends all reads at once, because foreground writes may be waiting for the range.
-    fn read(&mut self, core: &mut Core, extents: Vec<(u64, u64)>) {
-        let Region { source, snapshot, .. } = self.region;
-        (self.copying, self.in_flight) = (true, extents.len() as u32);
+    fn copy(&mut self, core: &mut Core, extents: Vec<(u64, u64)>) {
+        self.stage = Stage::Copying;
         for (offset, len) in extents {
-            let len = len as u32;
-            let request = match snapshot {
-                None => Request::Read { offset, len },
-                Some(snapshot) => Request::ReadSnapshot { snapshot, offset, len },
-            };
-            core.send_to(source, self.purpose, request);
+            self.read(core, self.region.source, offset, len);
         }
     }
 
-    /// Writes the `len` bytes that the source has returned for `offset` to the target.
-    fn write(
-        &mut self,
-        core: &mut Core,
-        (offset, len): (u64, u32),
-        data: &Buf,
-        crc: u32,
-    ) -> Copied {
-        let fits = data.len() == len as usize && self.in_flight > 0;
-        // A local source computed the checksum from this very buffer, so there is nothing to
-        // verify.
-        let local = core.member(self.region.source).is_local();
-        if !fits || !local && crc32c(data.as_slice()) != crc {
-            return Copied::Failed;
+    /// Asks the target and all possible sources for the state of each block.
+    fn check(&mut self, core: &mut Core) {
+        let Region { target, source, snapshot, offset, len } = self.region;
+        let request = |snapshot| Request::Check {
+            snapshot,
+            base: None,
+            offset,
+            len: len as u32,
+            trust: false,
+        };
+        // During the attach, the other members may differ from the source.
+        let is_source =
+            |member: &Member| core.is_active() && member.is_source() && member.supports_checks();
+        let sources = core.which(is_source).with(Mask::one(source));
+        self.stage = Stage::Checking(Vec::new());
+        for member in sources.iter() {
+            self.send(core, member, request(snapshot));
         }
-        let runs = what_to_copy::runs(data);
-        self.in_flight = self.in_flight - 1 + runs.len() as u32;
-        for (range, zeros) in runs {
-            let (offset, len) = (offset + range.start as u64, range.len() as u64);
+        self.send(core, target, request(None));
+    }
+
+    fn salvage(&mut self, core: &mut Core, reports: &[(usize, Vec<Block>)]) {
+        let Region { target, offset, len, .. } = self.region;
+        let lags =
+            core.config().resumed && core.member(target).info.is_some_and(|info| info.write_back);
+        let is_target_valid = core.is_attaching() && !lags;
+
+        let mut actions = Vec::new();
+        for block in 0..(len / BLOCK) as usize {
+            let mut sources = Vec::new();
+            let mut of_target = Block::Lost;
+            for (member, blocks) in reports {
+                let stored = blocks.get(block).filter(|state| **state != Block::Shared);
+                let state = stored.copied().unwrap_or(Block::Verified(Digest::ZEROS));
+                if *member == target {
+                    of_target = state;
+                } else {
+                    sources.push((*member, state));
+                }
+            }
+            actions.push(salvage::plan(&sources, of_target, is_target_valid));
+        }
+
+        let mut at = offset;
+        for run in actions.chunk_by(|a, b| a == b && *a != Action::MarkLost) {
+            let len = run.len() as u64 * BLOCK;
+            match run[0] {
+                Action::Keep => {}
+                Action::Copy(source) => self.read(core, source, at, len),
+                Action::MarkLost => {
+                    self.send(core, target, Request::MarkLost { offset: at, era: core.era() })
+                }
+            }
+            at += len;
+        }
+    }
+
+    fn read(&mut self, core: &mut Core, source: usize, offset: u64, len: u64) {
+        let len = len as u32;
+        let request = match self.region.snapshot {
+            None => Request::Read { offset, len },
+            Some(snapshot) => Request::ReadSnapshot { snapshot, offset, len },
+        };
+        self.send(core, source, request);
+    }
+
+    /// Writes the `data` that a source has returned for `offset` to the target.
+    fn write(&mut self, core: &mut Core, offset: u64, data: &Buf, crc: u32) {
+        for (range, zeros) in what_to_copy::runs(data) {
+            let offset = offset + range.start as u64;
             let request = if zeros {
                 // Keep the target thin, so that it needs no more space than the source.
-                Request::WriteZeroes { offset, len, era: core.era() }
+                Request::WriteZeroes { offset, len: range.len() as u64, era: core.era() }
             } else {
                 let whole = range.len() == data.len();
                 let data = data.slice(range);
                 let crc = if whole { crc } else { crc32c(data.as_slice()) };
                 Request::Write { offset, data, crc, era: core.era() }
             };
-            core.send_to(self.region.target, self.purpose, request);
+            self.send(core, self.region.target, request);
         }
-        Copied::NotYet
+    }
+
+    fn send(&mut self, core: &mut Core, member: usize, request: Request) {
+        self.in_flight += 1;
+        core.send_to(member, self.purpose, request);
     }
 }

@@ -26,12 +26,14 @@
 
 mod copy;
 mod dirty;
+mod hashes;
 mod queue;
 mod run;
+mod salvage;
 mod targets;
 mod what_to_copy;
 
 pub use targets::{
     Resyncs, abandon, abandon_from, answered, cancel, copy_answered, copy_failed, poll, reconcile,
-    restart_for_snapshot,
+    restart_for_revert, rewind_for_snapshot,
 };

@@ -17,7 +17,8 @@
 //! The regions to compare are the same as for the head (R19), because a missing snapshot was taken
 //! after the target left the ISR, and so after its last closed era. Once the target has a snapshot
 //! that this engine took, only regions written after that snapshot can differ. A large volume is
-//! therefore compared only once, however often snapshots are taken during the resync.
+//! therefore compared only once, however often snapshots are taken during the resync. That includes a
+//! snapshot that interrupts the head, even one that fails: the regions that were copied are not compared again.
 
 use super::copy::Region;
 use super::dirty::{Dirty, Side};
@@ -51,6 +52,9 @@ pub(super) struct Run {
 enum Stage {
     /// The target is recording that it is not in sync (R30).
     Marking,
+    /// A snapshot has interrupted the copying of the head. The steps and the mutations below this sequence
+    /// number, which the target may have received, are ending.
+    Rewinding { active: u32, marking: u32, watermark: u64 },
     /// A snapshot is being taken. The snapshots are listed once it is done.
     Waiting,
     /// Waiting for the snapshot lists of both sides.
@@ -85,7 +89,8 @@ pub(super) enum Next {
     Drain,
     /// Continue copying; this many bytes have been added to the total.
     Copy(u64),
-    Abandon,
+    /// For this human-readable reason.
+    Abandon(String),
 }
 
 /// The next action in the copying stage.
@@ -119,7 +124,8 @@ impl Run {
 
     /// Whether this run will list the snapshots again, and so would notice one that is taken now.
     pub fn is_behind(&self) -> bool {
-        matches!(self.stage, Stage::Marking | Stage::Waiting) || self.missing.is_some()
+        matches!(self.stage, Stage::Marking | Stage::Rewinding { .. } | Stage::Waiting)
+            || self.missing.is_some()
     }
 
     /// Starts the resync of a target outside the ISR.
@@ -149,6 +155,31 @@ impl Run {
         }
     }
 
+    /// Leaves the head for a snapshot that is about to be taken, after which all writes have a higher stamp
+    /// than `before`. `number` must be new, and `in_progress` are the regions of the running steps.
+    pub fn rewind(
+        &mut self,
+        core: &mut Core,
+        number: u64,
+        before: EraStamp,
+        in_progress: BTreeSet<u32>,
+    ) {
+        let mut steps = 0;
+        let mut marks = 0;
+        if let Stage::Copying { queue, active, marking, .. } = &mut self.stage {
+            // The target has received every write to the other regions.
+            let mut left = in_progress;
+            left.extend(queue.abort());
+            self.baseline = Baseline { equal: Some(before), left };
+            steps = *active;
+            marks = *marking;
+        }
+        self.number = number;
+        self.dirty = Dirty::default();
+        self.stage = Stage::Rewinding { active: steps, marking: marks, watermark: core.next_seq() };
+        core.set_syncing(self.target, Lacks::Snapshots);
+    }
+
     /// Starts on the head once the target has all snapshots. From now on it receives new writes.
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
@@ -156,19 +187,19 @@ impl Run {
         self.stage = Stage::Draining { watermark: core.next_seq() };
     }
 
-    /// Starts listing regions once every mutation that was launched without the target has
-    /// finished.
-    pub fn list_if_drained(&mut self, core: &mut Core) -> Next {
-        let Stage::Draining { watermark } = self.stage else { return Next::Wait };
-        let drained = core
-            .in_flight()
-            .take_while(|(seq, _)| *seq < watermark)
-            .all(|(_, req)| req.era().is_none());
-        if !drained {
-            return Next::Wait;
+    /// Starts listing once the mutations that the stage waits for have finished.
+    pub fn list_if_drained(&mut self, core: &mut Core) {
+        let is_drained = |watermark: u64| {
+            let mut earlier = core.in_flight().take_while(|(seq, _)| *seq < watermark);
+            earlier.all(|(_, req)| req.era().is_none())
+        };
+        match self.stage {
+            Stage::Draining { watermark } if is_drained(watermark) => self.list(core),
+            Stage::Rewinding { active: 0, marking: 0, watermark } if is_drained(watermark) => {
+                self.list_snapshots(core);
+            }
+            _ => {}
         }
-        self.list(core);
-        Next::Wait
     }
 
     pub fn answered(
@@ -183,7 +214,11 @@ impl Run {
         {
             return Next::Wait;
         }
-        let Outcome::Replied(reply) = answer.outcome else { return Next::Abandon };
+        let reply = match answer.outcome {
+            Outcome::Replied(reply) => reply,
+            Outcome::Refused(error) => return Next::Abandon(error.to_string()),
+            Outcome::Disconnected => return Next::Abandon("a replica was disconnected".into()),
+        };
         match (answer.request, reply) {
             (Some(Request::MarkIsr(_)), Reply::Done) => {
                 self.list_snapshots(core);
@@ -215,11 +250,14 @@ impl Run {
                 Next::Wait
             }
             (Some(Request::MarkIntent { .. }), Reply::Done) => {
-                let Stage::Copying { marking, .. } = &mut self.stage else { return Next::Wait };
-                *marking -= 1;
+                if let Stage::Copying { marking, .. } | Stage::Rewinding { marking, .. } =
+                    &mut self.stage
+                {
+                    *marking -= 1;
+                }
                 Next::Copy(0)
             }
-            _ => Next::Abandon,
+            _ => Next::Abandon("a reply did not match its request".into()),
         }
     }
 
@@ -227,6 +265,7 @@ impl Run {
     /// when it is complete.
     pub fn next_work(&mut self, core: &mut Core, window: ResyncWindow, taken: &Taken) -> Work {
         let Stage::Copying { queue, active, marking, dropped } = &mut self.stage else {
+            self.list_if_drained(core);
             return Work::Nothing;
         };
         let (target, source) = (self.target, self.source);
@@ -278,7 +317,7 @@ impl Run {
     }
 
     pub fn region_copied(&mut self) {
-        if let Stage::Copying { active, .. } = &mut self.stage {
+        if let Stage::Copying { active, .. } | Stage::Rewinding { active, .. } = &mut self.stage {
             *active -= 1;
         }
     }
@@ -340,7 +379,9 @@ impl Run {
         let size = self.size(core);
         let Stage::Listing { lists, set } = &mut self.stage else { return Next::Wait };
         match next {
-            Some(next) if next <= first => return Next::Abandon,
+            Some(next) if next <= first => {
+                return Next::Abandon("a list of regions does not end".into());
+            }
             Some(next) => {
                 self.send_to(core, by, ResyncStep::List { run: self.number }, page(next));
                 return Next::Wait;

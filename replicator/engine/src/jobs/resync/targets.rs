@@ -6,12 +6,12 @@ use super::run::{Next, Run, Taken, Work};
 use crate::api::{Output, Progress, ResyncWindow};
 use crate::core::{
     Answer, Context, Core, Event, Job, Join, LockOwner, MAX_MEMBERS, Member, MemberState, Purpose,
-    ResyncStep, Waiter,
+    ResyncStep,
 };
 use core::time::Duration;
 use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
-use types::{EraStamp, Instant, SnapshotId};
+use types::{EraStamp, Instant, REGION, SnapshotId};
 use wire::Request;
 
 /// The delay after a failed resync. It doubles with each further failure, up to eight times this
@@ -41,12 +41,19 @@ struct Target {
     failures: u32,
     /// The earliest time for the next attempt.
     retry: Instant,
+    /// Why the last of those `failures` happened.
+    last_error: String,
 }
 
 impl Resyncs {
     /// The progress of the member's current or most recent resync.
     pub fn progress(&self, member: usize) -> Progress {
         self.targets[member].progress
+    }
+
+    /// Why the member's most recent resync was aborted, or "".
+    pub fn last_error(&self, member: usize) -> &str {
+        &self.targets[member].last_error
     }
 
     #[cfg(test)]
@@ -110,11 +117,14 @@ impl Resyncs {
     }
 }
 
-/// Chooses the source for a target after this many failures: first the local member, then the
-/// others in turn, since one of them may be able to read a snapshot that another cannot.
+/// Chooses the source for a target after this many failures: first one with trusted checksums, and among
+/// those the local member, and then the others in turn.
 fn source_after(core: &Core, failures: u32) -> Option<usize> {
     let mut sources: Vec<usize> = core.which(Member::is_source).iter().collect();
-    sources.sort_by_key(|index| !core.member(*index).is_local());
+    sources.sort_by_key(|index| {
+        let member = core.member(*index);
+        (!member.unverified.is_empty(), !member.is_local())
+    });
     sources.get(failures as usize % sources.len().max(1)).copied()
 }
 
@@ -131,8 +141,7 @@ pub fn poll(cx: &mut impl Context<Resyncs>) {
     for target in 0..cx.members().len() {
         let (own, core) = cx.split();
         if let Some(run) = own.run(target) {
-            let next = run.list_if_drained(core);
-            proceed(cx, target, next);
+            run.list_if_drained(core);
         } else if core.member(target).state == MemberState::Joining(Join::Draining)
             && !core.in_flight().any(|(_, req)| req.extra().has(target))
         {
@@ -172,7 +181,7 @@ fn proceed(cx: &mut impl Context<Resyncs>, target: usize, next: Next) {
             cx.own().targets[target].progress.total += bytes;
             fill_window(cx, target);
         }
-        Next::Abandon => abandon(cx, target),
+        Next::Abandon(reason) => abandon(cx, target, &reason),
     }
 }
 
@@ -209,8 +218,10 @@ fn begin_copy(cx: &mut impl Context<Resyncs>, region: Region, known: Option<Vec<
 pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
     let (own, core) = cx.split();
     let Some(copy) = own.region_copies.get_mut(&id) else { return };
-    let Region { target, source, offset, len, .. } = copy.region();
-    match copy.answered(core, answer, &mut own.targets[target].progress.copied) {
+    let Region { target, offset, len, .. } = copy.region();
+    let copied = copy.answered(core, answer, &mut own.targets[target].progress.copied);
+    let is_damage_settled = copy.is_source_damaged() && !matches!(copied, Copied::NotYet);
+    match copied {
         Copied::NotYet => {}
         Copied::All => {
             own.region_copies.remove(&id);
@@ -228,12 +239,10 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
                 fill_window(cx, target);
             }
         }
-        Copied::SourceUnreadable => {
-            // Start a repair, so that the next attempt succeeds if any member has the data.
-            cx.raise(Event::Unreadable { member: source, offset, len, waiter: Waiter::None });
-            copy_failed(cx, id);
-        }
-        Copied::Failed => abandon(cx, target),
+        Copied::Failed(reason) => abandon(cx, target, &reason),
+    }
+    if is_damage_settled {
+        cx.raise(Event::Damaged(offset..offset + len));
     }
 }
 
@@ -243,6 +252,7 @@ fn flushed(cx: &mut impl Context<Resyncs>, target: usize) {
     if core.member(target).state == MemberState::Joining(Join::Flushing) {
         core.set_joining(target, Join::Ready);
         own.targets[target].failures = 0;
+        own.targets[target].last_error.clear();
         let (replica, progress) = (core.member(target).spec.replica, own.progress(target));
         core.emit(Output::Resynced { replica, progress });
         cx.raise(Event::TargetReady);
@@ -252,18 +262,19 @@ fn flushed(cx: &mut impl Context<Resyncs>, target: usize) {
 /// Aborts the resync that copy `id` belongs to. Nothing else is affected (R21).
 pub fn copy_failed(cx: &mut impl Context<Resyncs>, id: u64) {
     if let Some(region) = cx.own().region_copies.get(&id).map(RegionCopy::region) {
-        abandon(cx, region.target);
+        abandon(cx, region.target, "a disk has stalled, or is too slow for the writes that wait");
     }
 }
 
 /// Aborts a failed resync and backs off exponentially. Does nothing if the member is not a target,
 /// or if its `Grow` may have been committed.
-pub fn abandon(cx: &mut impl Context<Resyncs>, index: usize) {
+pub fn abandon(cx: &mut impl Context<Resyncs>, index: usize, reason: &str) {
     let (own, core) = cx.split();
     let (member, target) = (core.member(index), &mut own.targets[index]);
     if member.is_target() && !core.grow_pending(member) {
         target.retry = core.now().after(RETRY_BACKOFF * (1 << target.failures.min(3)));
         target.failures += 1;
+        reason.clone_into(&mut target.last_error);
         end(cx, index);
     }
 }
@@ -272,13 +283,31 @@ pub fn abandon(cx: &mut impl Context<Resyncs>, index: usize) {
 pub fn abandon_from(cx: &mut impl Context<Resyncs>, source: usize) {
     for target in 0..cx.members().len() {
         if cx.own().run(target).is_some_and(|run| run.source() == source) {
-            abandon(cx, target);
+            abandon(cx, target, "its source was disconnected");
         }
     }
 }
 
-/// Restarts the resyncs that would miss a snapshot taken now.
-pub fn restart_for_snapshot(cx: &mut impl Context<Resyncs>) {
+/// Turns back the resyncs that would miss a snapshot taken now; see [`Run::rewind`].
+pub fn rewind_for_snapshot(cx: &mut impl Context<Resyncs>, before: EraStamp) {
+    let (own, core) = cx.split();
+    for (index, target) in own.targets.iter_mut().enumerate() {
+        let Some(run) = target.run.as_mut().filter(|run| !run.is_behind()) else { continue };
+        let steps =
+            own.region_copies.values().map(RegionCopy::region).filter(|step| step.target == index);
+        own.last_run += 1;
+        run.rewind(
+            core,
+            own.last_run,
+            before,
+            steps.map(|step| (step.offset / REGION) as u32).collect(),
+        );
+    }
+    poll(cx);
+}
+
+/// Restarts the resyncs that would miss a revert.
+pub fn restart_for_revert(cx: &mut impl Context<Resyncs>) {
     for target in 0..cx.members().len() {
         if cx.own().run(target).is_some_and(|run| !run.is_behind()) {
             end(cx, target);

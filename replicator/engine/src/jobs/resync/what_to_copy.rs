@@ -2,8 +2,8 @@
 //! the 64 KiB blocks of a region, and which of those are sent as data or as zeros. This module
 //! sends no requests.
 
+use super::hashes::Difference;
 use crate::core::Core;
-use crate::jobs::hashes::Difference;
 use core::ops::Range;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
@@ -26,7 +26,8 @@ pub(super) struct Baseline {
     /// The target equals the source as it was at this stamp, so only regions that the source has
     /// written since can differ.
     pub equal: Option<EraStamp>,
-    /// Further regions that differ, because their snapshot was deleted before they were copied.
+    /// Further regions that differ, because they had not been copied when their snapshot was deleted,
+    /// or when a new one was taken.
     pub left: BTreeSet<u32>,
 }
 

@@ -9,15 +9,18 @@
 //! if its write-intent record is later than the last closed era. (R17 makes that record durable
 //! before the data.) They count as unknown, and the replica's next write-back stores that.
 //!
-//! An unknown checksum is learned from the first read, by a user or by the scrub, that does not
-//! overlap a write. Corruption is detected from then on.
+//! A clean shutdown writes all pages, and nothing is distrusted after it.
+//!
+//! An unknown checksum is learned only when the block is written, or when an engine compares it with the
+//! other replicas (docs/decisions/0092-unverified-blocks.md).
 
 mod page;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, Buf, PoolId};
+use types::{BLOCK, Buf, EngineInstance, PoolId, content_hash, crc32c, is_zeros};
+use wire::{Block, Digest};
 
 use self::page::CachedPage;
 pub(super) use self::page::Owner;
@@ -27,7 +30,7 @@ use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING, known};
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Layout, ReplicaIndex};
 use crate::format::lost::{MarkerSecret, is_lost};
-use crate::format::superblock::Superblock;
+use crate::format::superblock::{Shutdown, Superblock};
 use crate::state::{PoolState, SparseArray};
 
 /// The memory of a page that is loaded.
@@ -42,6 +45,16 @@ pub(super) struct Verification {
     pub(super) inconclusive: bool,
     /// Pool offset and CRC of each block whose checksum can be learned.
     pub(super) unknown: Vec<(u64, u32)>,
+}
+
+/// The pages that a write-back covers.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scope {
+    Of(Owner),
+    /// Those whose changes take memory.
+    Changed,
+    /// Those, and the distrusted ones.
+    All,
 }
 
 /// The checksums of a pool. A *span* is a pool offset and a length, in bytes.
@@ -73,7 +86,7 @@ impl ChecksumTable {
         let Superblock { layout, pool, secret, generation, .. } = *superblock;
         let mut distrusted = SparseArray::<u64>::default();
         let mut modified = BTreeMap::<_, BTreeSet<_>>::new();
-        for (index, _) in state.replicas() {
+        for (index, _) in state.replicas().filter(|_| superblock.shutdown == Shutdown::Unclean) {
             for physical in state.recently_written(index) {
                 let page = physical.0 / layout.page_extents;
                 distrusted
@@ -94,13 +107,6 @@ impl ChecksumTable {
             sequence: generation.0 << 32,
             last_ticket: Ticket(0),
         }
-    }
-
-    /// The bytes of data whose stored checksums are distrusted.
-    pub(super) fn distrusted_bytes(&self) -> u64 {
-        let extents =
-            self.distrusted.range(0..u32::MAX).map(|(_, bits)| u64::from(bits.count_ones()));
-        extents.sum::<u64>() * self.layout.extent_size
     }
 
     /// The approximate memory in use.
@@ -250,6 +256,37 @@ impl ChecksumTable {
         }
     }
 
+    /// Learns the checksums of the unverified `blocks` that the read with `ticket` has found in a span. They
+    /// stay unverified if there is no memory for that, or if they were written meanwhile.
+    pub(super) fn trust(
+        &mut self,
+        owner: ReplicaIndex,
+        ticket: Ticket,
+        span: (u64, u64),
+        blocks: &mut [Block],
+    ) {
+        if self.is_full() {
+            return;
+        }
+        let mut learned = Vec::new();
+        let offsets = (span.0..).step_by(BLOCK as usize);
+        for ((block, at), stored) in
+            blocks.iter_mut().zip(offsets).zip(self.words(span, Some(ticket)))
+        {
+            if let (Block::Unverified(digest), (UNKNOWN, false)) = (*block, stored) {
+                learned.push((at, digest.crc));
+                *block = Block::Verified(digest);
+            }
+        }
+        self.learn(owner, &learned);
+    }
+
+    /// The block at this pool offset has been repaired. Reads in flight are not told, because old data that
+    /// they return must fail.
+    pub(super) fn repaired(&mut self, owner: ReplicaIndex, offset: u64, crc: u32) {
+        self.change(Owner::Replica(owner), (offset, BLOCK), std::iter::once(known(crc)), false);
+    }
+
     fn change(
         &mut self,
         owner: Owner,
@@ -344,6 +381,40 @@ impl ChecksumTable {
         result
     }
 
+    /// The state of each block of a span. `data` is `None` if the read has failed.
+    pub(super) fn inspect(
+        &self,
+        ticket: Ticket,
+        span: (u64, u64),
+        data: Option<&[u8]>,
+        key: EngineInstance,
+    ) -> Vec<Block> {
+        let mut blocks = Vec::new();
+        for (nth, (word, overwritten)) in self.words(span, Some(ticket)).enumerate() {
+            let damaged = Block::Damaged { expected: Some(word).filter(|word| *word > WRITING) };
+            let Some(data) = data else {
+                blocks.push(damaged);
+                continue;
+            };
+            let bytes = &data[nth * BLOCK as usize..][..BLOCK as usize];
+            let crc = crc32c(bytes);
+            let hash =
+                if is_zeros(bytes) { Digest::ZEROS.hash } else { content_hash(key, bytes) as u64 };
+            let is_verifiable = !overwritten && !matches!(word, UNKNOWN | WRITING);
+            blocks.push(if is_verifiable && word != crc {
+                damaged
+            } else if !is_verifiable && is_lost(bytes, self.secret, span.0 + nth as u64 * BLOCK) {
+                Block::Lost
+            } else if word == known(crc) {
+                // That includes a block whose CRC is a reserved value, of which no more can be learned.
+                Block::Verified(Digest { crc, hash })
+            } else {
+                Block::Unverified(Digest { crc, hash })
+            });
+        }
+        blocks
+    }
+
     pub(super) fn read_ended(&mut self, ticket: Ticket, span: (u64, u64)) {
         for (number, _) in self.layout.words(span) {
             self.update(number, |page| page.remove_reader(ticket));
@@ -353,28 +424,30 @@ impl ChecksumTable {
 
 /// Write-back.
 impl ChecksumTable {
-    /// Starts a batch with the next modified pages from page `from` on, of one owner or of all. The
-    /// caller must write them all. Also returns the page at which to continue, if there are more.
-    pub(super) fn begin_batch(
-        &mut self,
-        owner: Option<Owner>,
-        from: u32,
-    ) -> (VecDeque<u32>, Option<u32>) {
+    /// Starts a batch with the next pages of `scope`, from page `from` on. The caller must write them all.
+    /// Also returns the page at which to continue, if there are more.
+    pub(super) fn begin_batch(&mut self, scope: Scope, from: u32) -> (VecDeque<u32>, Option<u32>) {
         self.sequence += 1;
         let most = (self.budget / 16 / PAGE_BYTES).max(1);
-        let mut pages: VecDeque<u32> = match owner {
-            Some(owner) => {
+        let changed = self.pages.range(from..).filter(|(_, page)| page.is_modified());
+        let changed = changed.map(|(number, _)| *number).take(most + 1);
+        let mut pages: VecDeque<u32> = match scope {
+            Scope::Of(owner) => {
                 let pages = self.modified.get(&owner).into_iter().flat_map(|all| all.range(from..));
                 pages.copied().take(most + 1).collect()
             }
-            None => {
-                let pages = self.pages.range(from..).filter(|(_, page)| page.is_modified());
-                pages.map(|(number, _)| *number).take(most + 1).collect()
+            Scope::Changed => changed.collect(),
+            Scope::All => {
+                let distrusted = self.distrusted.range(from..u32::MAX).map(|(number, _)| number);
+                let both: BTreeSet<u32> = changed.chain(distrusted.take(most + 1)).collect();
+                both.into_iter().take(most + 1).collect()
             }
         };
         let next = pages.remove(most);
-        if let Some(owner) = owner {
-            pages.iter().for_each(|number| self.unlist(owner, *number));
+        if let Scope::Of(owner) = scope {
+            for number in &pages {
+                self.unlist(owner, *number);
+            }
         }
         (pages, next)
     }

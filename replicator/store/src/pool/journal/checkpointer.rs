@@ -13,7 +13,7 @@ use super::areas::{Areas, CheckpointWriter};
 use super::log::Log;
 use crate::api::Output;
 use crate::format::layout::{Area, Generation, Layout};
-use crate::format::superblock::Superblock;
+use crate::format::superblock::{Shutdown, Superblock};
 use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
 use crate::state::PoolState;
@@ -30,8 +30,8 @@ enum Stage {
     Reserve {
         copy: usize,
     },
-    /// Writing superblock `copy` with a larger size.
-    Grow {
+    /// Writing superblock `copy` with a larger size, or with the shutdown.
+    Update {
         copy: usize,
     },
     /// Writing the checkpoint.
@@ -54,17 +54,35 @@ pub(super) struct Checkpointer {
     stage: Stage,
     /// The layout to change to after the checkpoint in progress.
     growth: Option<Layout>,
+    /// Likewise.
+    shutdown: Option<Shutdown>,
     completed: u64,
     written_bytes: u64,
 }
 
 impl Checkpointer {
     pub(super) fn new(superblock: Superblock) -> Self {
-        Self { superblock, stage: Stage::Idle, growth: None, completed: 0, written_bytes: 0 }
+        Self {
+            superblock,
+            stage: Stage::Idle,
+            growth: None,
+            shutdown: None,
+            completed: 0,
+            written_bytes: 0,
+        }
     }
 
     pub(super) fn grow(&mut self, layout: Layout) {
         self.growth = Some(layout);
+    }
+
+    pub(super) fn shut_down(&mut self, shutdown: Shutdown) {
+        self.shutdown = Some(shutdown);
+    }
+
+    /// Whether the shutdown is durable in all superblocks.
+    pub(super) fn is_shut_down(&self) -> bool {
+        self.superblock.shutdown != Shutdown::Unclean && !matches!(self.stage, Stage::Update { .. })
     }
 
     /// Bytes of checkpoints and superblocks since the pool was opened.
@@ -92,10 +110,11 @@ impl Checkpointer {
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Idle if self.growth.is_some() => {
+            Stage::Idle if self.growth.is_some() || self.shutdown.is_some() => {
+                self.superblock.shutdown = self.shutdown.take().unwrap_or(self.superblock.shutdown);
                 self.superblock.sequence += 1;
                 self.superblock.layout = self.growth.take().unwrap_or(self.superblock.layout);
-                self.stage = Stage::Grow { copy: 0 };
+                self.stage = Stage::Update { copy: 0 };
                 out.push(self.write_superblock(0, ios));
             }
             Stage::Idle if log.needs_checkpoint() => {
@@ -141,7 +160,7 @@ impl Checkpointer {
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Reserve { copy } | Stage::Switch { copy } | Stage::Grow { copy }
+            Stage::Reserve { copy } | Stage::Switch { copy } | Stage::Update { copy }
                 if *copy + 1 < self.superblock.layout.superblocks().len() =>
             {
                 *copy += 1;
@@ -154,7 +173,7 @@ impl Checkpointer {
                     areas.begin(state, area, generation, log.begin_second(area, generation));
                 self.stage = Stage::Body { writer: Box::new(writer), writes: 0 };
             }
-            Stage::Grow { .. } => {
+            Stage::Update { .. } => {
                 self.stage = Stage::Idle;
                 state.grow(self.superblock.layout);
             }

@@ -29,7 +29,7 @@ use crate::error::StoreError;
 use crate::format::layout::{Layout, Lsn, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
-use crate::format::superblock::Superblock;
+use crate::format::superblock::{Shutdown, Superblock};
 use crate::state::{PoolState, Released};
 
 #[derive(Debug)]
@@ -86,6 +86,16 @@ impl Journal {
     /// Updates the superblocks. The state gets the new `layout` once all of them are durable.
     pub(super) fn grow(&mut self, layout: Layout) {
         self.checkpointer.grow(layout);
+    }
+
+    /// Starts to record the shutdown in the superblocks.
+    pub(super) fn shut_down(&mut self, shutdown: Shutdown) {
+        self.checkpointer.shut_down(shutdown);
+    }
+
+    /// Whether the shutdown is durable.
+    pub(crate) fn is_shut_down(&self) -> bool {
+        self.checkpointer.is_shut_down()
     }
 
     pub(crate) fn find(&self, replica: ReplicaId) -> Option<ReplicaIndex> {

@@ -7,8 +7,10 @@ use crate::format::layout::{PhysicalExtent, ReplicaIndex};
 use crate::slab::Key;
 
 /// A waiter in the service layer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Waiter {
+    /// The shutdown of the pool.
+    Shutdown,
     Op(Key),
     Admin(u64),
     Seal(ReplicaIndex),

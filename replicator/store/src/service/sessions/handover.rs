@@ -1,7 +1,8 @@
 //! Keeps a head from overwriting an extent that its former users are still reading (R23).
 //!
 //! A read of a clone may be in flight when the clone stops sharing the extent, for example because a
-//! merge ends. The remaining user must not write there yet, or the clone would get its data.
+//! merge ends. The remaining user must not write there yet, or the clone would get its data. A repair
+//! counts as a read here: its write would land on top of the new data.
 
 use std::collections::BTreeMap;
 

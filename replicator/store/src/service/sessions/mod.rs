@@ -141,10 +141,7 @@ impl Sessions {
                 self.open.insert(id, session);
                 self.replicas.entry(replica).or_default();
             }
-            Err(error) => {
-                out.push(Output::Reply { session: id, seq: 0, reply: Reply::Failed(error) });
-                out.push(Output::CloseSession { session: id });
-            }
+            Err(error) => refuse(id, error, out),
         }
     }
 
@@ -312,6 +309,11 @@ impl Sessions {
         self.keys(|Pending { op, .. }| op.replica() == index && op.kind().mutates())
     }
 
+    /// Whether any request has disk I/O in flight.
+    pub(super) fn has_io(&self) -> bool {
+        self.pending.iter().any(|(_, pending)| pending.submitted || pending.op.io() > 0)
+    }
+
     /// Whether the replica has queued or running writes.
     pub(super) fn is_being_written(&self, index: ReplicaIndex) -> bool {
         self.pending
@@ -330,8 +332,7 @@ impl Sessions {
         if pool.take_inherited(index) {
             let family = |index| pool.state().replica(index).map(|replica| replica.family());
             let reads = self.keys(|Pending { op, .. }| {
-                matches!(op.kind(), OpKind::Read { .. } | OpKind::Hash { .. })
-                    && family(op.replica()) == family(index)
+                op.kind().uses_shared_extents() && family(op.replica()) == family(index)
             });
             self.handovers.begin(index, reads);
         }
@@ -486,6 +487,12 @@ impl Sessions {
     }
 }
 
+/// Refuses to open a session.
+pub(super) fn refuse(session: SessionId, error: WireError, out: &mut Vec<Output>) {
+    out.push(Output::Reply { session, seq: 0, reply: Reply::Failed(error) });
+    out.push(Output::CloseSession { session });
+}
+
 /// The reply to a seal.
 fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
     let state = pool.state()[index].attrs();
@@ -495,6 +502,8 @@ fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
         same_boot: state.in_use.is_none_or(|boot| boot == pool.boot()),
         clean: state.in_use.is_none(),
         write_back: state.isr.write_back,
+        checks: true,
+        unverified: pool.unverified().regions(index, 0).next().is_some(),
         size: state.size,
         boot: pool.boot(),
     })

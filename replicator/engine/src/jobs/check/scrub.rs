@@ -1,5 +1,5 @@
 //! Schedules the scrub, which finds bit rot while another replica still has the data. It compares
-//! the whole volume in small batches that are spread evenly over a configured period, and then
+//! the whole volume, with its snapshots, in small batches that are spread evenly over a configured period, and then
 //! starts again.
 //!
 //! The scrub pauses during a resync. Each batch also waits, for a limited time, until there is no
@@ -67,6 +67,10 @@ impl Scrub {
         self.status
     }
 
+    pub(super) fn count_different(&mut self, blocks: u64) {
+        self.status.different += blocks;
+    }
+
     /// Chooses the starting position when the engine becomes active.
     pub fn start(&mut self, core: &Core) {
         let Some(period) = self.period else { return };
@@ -79,8 +83,7 @@ impl Scrub {
 
     /// The ticket and byte range of the next batch, if one should start now.
     pub(super) fn next_batch(&mut self, core: &Core) -> Option<(u64, Range<u64>)> {
-        let period =
-            self.period.filter(|_| core.now() >= self.due && !core.config().snapshots_only)?;
+        let period = self.period.filter(|_| core.now() >= self.due)?;
         let sources = core.which(Member::is_source);
         let stable = sources == core.which(|m| m.in_sync() || m.is_target());
         let busy = core.in_flight().any(|(_, req)| req.io().is_some());
@@ -99,7 +102,7 @@ impl Scrub {
     }
 
     /// Records the end of a comparison, whether it was a batch of the scrub or on demand.
-    pub(super) fn compared(&mut self, core: &Core, ticket: u64, result: Option<CompareResult>) {
+    pub(super) fn compared(&mut self, core: &Core, ticket: u64, result: Option<&CompareResult>) {
         let whole = if is_background(ticket) {
             let Some(period) = self.period else { return };
             self.due = core.now().after(batch(regions(core), period).1);
@@ -112,12 +115,11 @@ impl Scrub {
             self.left = self.left.saturating_sub(self.batch);
             self.left == 0
         } else {
-            result.is_some()
+            result.is_some_and(|result| result.bytes >= core.config().size)
         };
         let status = &mut self.status;
         if let Some(result) = result {
             status.checked += result.bytes;
-            status.different += result.different;
         }
         if whole {
             status.finished = Some(core.now());

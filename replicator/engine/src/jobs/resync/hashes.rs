@@ -26,10 +26,6 @@ impl Hashes {
         Self { asked, blocks, readable: Vec::new(), unreadable: Vec::new() }
     }
 
-    pub fn asked(&self) -> Mask {
-        self.asked
-    }
-
     /// Whether `hashes` has one entry for each block.
     pub fn fit(&self, hashes: &[u128]) -> bool {
         hashes.len() == self.blocks

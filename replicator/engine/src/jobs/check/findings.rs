@@ -1,0 +1,107 @@
+//! Decides from the members' reports which content of each block is right. This module sends no requests.
+
+use crate::core::Mask;
+use wire::{Block, Digest};
+
+/// A member, and the state of its blocks in one version of a region. None is [`Block::Shared`].
+pub(super) type Report = (usize, Vec<Block>);
+
+/// A block that `targets` must get from `source`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Repair {
+    pub block: usize,
+    pub source: usize,
+    pub digest: Digest,
+    pub targets: Mask,
+}
+
+/// What the reports show. Blocks are counted from the start of the region.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Findings {
+    pub repairs: Vec<Repair>,
+    /// The blocks that no member can read.
+    pub lost: Vec<usize>,
+    /// The blocks that differ, while no checksum says which content is right.
+    pub different: Vec<usize>,
+    /// The members with unverified blocks.
+    pub unverified: Mask,
+}
+
+/// A verified block outranks unverified ones. All `reports` must have the same length.
+pub(super) fn judge(reports: &[Report]) -> Findings {
+    let mut findings = Findings::default();
+    let blocks = reports.first().map_or(0, |(_, blocks)| blocks.len());
+    for block in 0..blocks {
+        let states = || reports.iter().map(|(member, blocks)| (*member, blocks[block]));
+        let is_any_verified = states().any(|(_, state)| matches!(state, Block::Verified(_)));
+        let mut candidates = states().filter_map(|(member, state)| match state {
+            Block::Verified(digest) => Some((member, digest)),
+            Block::Unverified(digest) if !is_any_verified => Some((member, digest)),
+            _ => None,
+        });
+        let Some((source, digest)) = candidates.next() else {
+            findings.lost.push(block);
+            continue;
+        };
+        let is_certain = candidates.all(|(_, other)| other == digest);
+
+        let mut targets = Mask::default();
+        for (member, state) in states() {
+            if let Block::Unverified(_) = state {
+                findings.unverified.add(member);
+            }
+            if state.digest() != Some(digest) {
+                targets.add(member);
+            }
+        }
+        if !is_certain {
+            findings.different.push(block);
+        } else if !targets.is_empty() {
+            findings.repairs.push(Repair { block, source, digest, targets });
+        }
+    }
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Block::{Lost, Unverified, Verified};
+
+    const A: Digest = Digest { crc: 10, hash: 1 };
+    /// Blocks that end with their own CRC all have the same one.
+    const B: Digest = Digest { crc: 10, hash: 2 };
+    const DAMAGED: Block = Block::Damaged { expected: None };
+
+    #[test]
+    fn a_trusted_checksum_decides() {
+        let table: [(&[Block], &str); 10] = [
+            (&[Verified(A), Verified(A)], "right"),
+            (&[Unverified(A), Unverified(A)], "right"),
+            (&[Unverified(A)], "right"),
+            (&[DAMAGED, Verified(A), Lost], "[0, 2] from 1"),
+            (&[Unverified(B), Verified(A)], "[0] from 1"),
+            (&[Unverified(B), Unverified(B), Verified(A)], "[0, 1] from 2"),
+            (&[Unverified(A), DAMAGED], "[1] from 0"),
+            (&[Verified(A), Verified(B), DAMAGED], "different"),
+            (&[Unverified(A), Unverified(B)], "different"),
+            (&[DAMAGED, Lost], "lost"),
+        ];
+        for (states, expected) in table {
+            let reports: Vec<Report> =
+                states.iter().map(|state| vec![*state]).enumerate().collect();
+            let findings = judge(&reports);
+            let verdict = match (&findings.repairs[..], &findings.lost[..], &findings.different[..])
+            {
+                ([], [], []) => "right".to_owned(),
+                ([], [0], []) => "lost".to_owned(),
+                ([], [], [0]) => "different".to_owned(),
+                ([repair], [], []) => {
+                    format!("{:?} from {}", Vec::from_iter(repair.targets.iter()), repair.source)
+                }
+                _ => format!("{findings:?}"),
+            };
+            assert_eq!(verdict, expected, "{states:?}");
+        }
+    }
+}

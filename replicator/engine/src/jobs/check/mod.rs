@@ -1,0 +1,16 @@
+//! Checks the in-sync replicas against their checksums and against each other, one region at a time, and
+//! repairs what another replica still has (docs/decisions/0091-checks-and-lost-blocks.md).
+//!
+//! The same [check of a region](region) serves the scrub, a comparison on demand, a read that has met a bad
+//! block, and the blocks that a crash has left without a trusted checksum. It covers the snapshots too.
+
+mod checks;
+mod findings;
+mod region;
+mod scrub;
+mod verification;
+
+pub use checks::{
+    Checks, abort, abort_all, answered, isr_changed, listed, on_demand, range_granted, suspect,
+    tick, unreadable,
+};

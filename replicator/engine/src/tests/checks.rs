@@ -1,0 +1,242 @@
+//! Damage where two functions meet: snapshots, resyncs and restarts.
+
+use super::attach::ms;
+use super::replica::LOST;
+use super::world::{SIZE, World};
+use crate::{CompareResult, Input, LostAction};
+use types::{BLOCK, IoError, IoId, LostBlocks, REGION, SnapshotId};
+use wire::Request;
+
+impl World {
+    fn compare(&mut self, slot: usize) -> Option<CompareResult> {
+        self.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
+        self.run(ms(1000));
+        self.slots[slot].compared.pop().unwrap()
+    }
+
+    fn write_and_snapshot(&mut self, slot: usize, blocks: &[u64]) -> SnapshotId {
+        for block in blocks {
+            self.write(slot, *block, 1, false);
+        }
+        self.run(ms(50));
+        let snapshot = self.snapshot(slot);
+        self.run(ms(500));
+        snapshot
+    }
+
+    fn all_lost(&self) -> Vec<LostBlocks> {
+        self.lost.values().flatten().copied().collect()
+    }
+}
+
+fn lost(snapshot: Option<SnapshotId>, block: u64) -> LostBlocks {
+    LostBlocks { snapshot, offset: block * BLOCK, blocks: 1 }
+}
+
+/// One in-sync replica, and an empty one whose node is down.
+fn degraded() -> (World, usize) {
+    let mut world = World::new(3, 2, &[0]);
+    world.may_lose_blocks = true;
+    world.kill(1, false);
+    let slot = world.attach(0, &[1]);
+    world.run(ms(100));
+    (world, slot)
+}
+
+#[test]
+fn scrub_repairs_a_block_that_only_a_snapshot_has() {
+    let mut world = World::new(1, 2, &[0, 1]);
+    world.scrub = ms(10_000);
+    let slot = world.attach(0, &[]);
+    world.run(ms(100));
+    let snapshot = world.write_and_snapshot(slot, &[5, 300]);
+    world.write_and_snapshot(slot, &[5, 300]);
+    world.replicas[0].rotten_in_snapshots.insert((snapshot, 5));
+    world.replicas[1].rotten_in_snapshots.insert((snapshot, 300));
+    world.run(ms(25_000));
+    assert_eq!(world.repaired, [1, 1]);
+    assert!(world.replicas.iter().all(|replica| replica.rotten_in_snapshots.is_empty()));
+    assert_eq!(world.all_lost(), []);
+}
+
+#[test]
+fn comparison_survives_the_deletion_of_snapshots() {
+    for delay in 0..30 {
+        let (mut world, slot) = World::active(2);
+        for _ in 0..3 {
+            world.write_and_snapshot(slot, &[5, 300]);
+        }
+        world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
+        world.run(core::time::Duration::from_micros(delay * 300));
+        world.replicas[1].snapshots.remove(delay as usize % 3);
+        world.run(ms(1000));
+        let result = world.slots[slot].compared[0].clone().unwrap();
+        assert_eq!((result.bytes, result.different, result.unrepairable), (SIZE, 0, 0), "{delay}");
+    }
+}
+
+#[test]
+fn rebuild_carries_lost_blocks_of_the_volume_and_of_a_snapshot() {
+    let (mut world, slot) = degraded();
+    let snapshot = world.write_and_snapshot(slot, &[4, 5, 6, 300, 301]);
+    world.write(slot, 5, 1, false);
+    world.run(ms(50));
+    world.replicas[0].rotten_in_snapshots.insert((snapshot, 5));
+    world.replicas[0].unreadable.insert(300);
+    world.replicas[0].blocks.insert(300, (77, 77));
+    world.revive(1);
+    world.run(ms(3000));
+
+    assert_eq!(world.isr(), [0, 1]);
+    assert_eq!(world.all_lost(), [lost(Some(snapshot), 5), lost(None, 300)]);
+    let [source, target] = &world.replicas[..] else { unreachable!() };
+    for (version, bad) in [(Some(snapshot), 5), (None, 300)] {
+        for block in 0..SIZE / BLOCK {
+            let expected = if block == bad { LOST } else { source.value_in(version, block) };
+            assert_eq!(target.value_in(version, block), expected, "{version:?} {block}");
+        }
+    }
+}
+
+#[test]
+fn returning_replica_keeps_and_restores_the_only_intact_copy() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 5, 1, false);
+    world.run(ms(50));
+    world.kill(1, false);
+    world.write(slot, 6, 1, false);
+    world.run(ms(3000));
+    world.replicas[0].rot(5);
+    world.revive(1);
+    world.run(ms(3000));
+    assert_eq!((world.isr(), world.all_lost()), (vec![0, 1], vec![]));
+    assert!(world.replicas[0].rotten.is_empty());
+    world.assert_identical();
+}
+
+#[test]
+fn replica_of_an_old_release_gets_no_new_request_and_its_resync_says_why_it_fails() {
+    let (mut world, slot) = degraded();
+    world.write(slot, 5, 1, false);
+    world.run(ms(50));
+    world.replicas[0].rot(5);
+    world.replicas[1].is_old = true;
+    world.revive(1);
+    world.run(ms(3000));
+    let error = &world.slots[slot].engine.status().members[1].last_error;
+    assert_eq!(
+        (world.isr(), error.as_str()),
+        (vec![0], "on the source: checksum mismatch at 20480")
+    );
+
+    world.write(slot, 5, 1, false);
+    world.run(ms(10_000));
+    assert_eq!((world.isr(), world.compare(slot)), (vec![0, 1], None));
+}
+
+#[test]
+fn accepting_a_loss_overwrites_only_a_block_that_is_still_lost() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 5, 3, false);
+    world.run(ms(50));
+    let value = world.replicas[0].value(6);
+    world.replicas[0].rot(5);
+    world.replicas[1].rot(5);
+    world.replicas[0].rot(6);
+    assert_eq!(world.compare(slot).unwrap().lost, [lost(None, 5)]);
+    let read = world.read(slot, 5);
+    world.run(ms(100));
+    assert_eq!(world.result(read), Some(Err(IoError::Io)));
+
+    for block in [5, 6] {
+        let id = IoId(u64::MAX - block);
+        world.step(slot, Input::Lost { id, offset: block * BLOCK, action: LostAction::Accept });
+    }
+    world.run(ms(100));
+    assert_eq!(world.compare(slot).unwrap().lost, []);
+    assert_eq!([5, 6].map(|block| world.replicas[1].value(block)), [0, value]);
+    world.assert_identical();
+}
+
+#[test]
+fn trusted_replica_decides_after_the_restart_of_another() {
+    // The engine is on a third node, and so would read from the first member.
+    let mut world = World::new(7, 2, &[0, 1]);
+    let slot = world.attach(5, &[]);
+    world.run(ms(100));
+    world.write(slot, 5, 1, false);
+    world.write(slot, 300, 1, false);
+    world.run(ms(50));
+    world.replicas[0].forgets_checksums = true;
+    world.replicas[0].extra =
+        |request| ms(if matches!(request, Request::Check { .. }) { 200 } else { 0 });
+    world.replicas[0].rot(5);
+    world.raft.mode = super::world::RaftMode::Lost;
+    world.kill(0, false);
+    world.revive(0);
+    // The world checks the result of each read.
+    for _ in 0..100 {
+        world.read(slot, 5);
+        world.run(ms(30));
+    }
+    assert_eq!((world.isr(), &world.repaired), (vec![0, 1], &vec![1, 0]));
+    assert!(world.replicas[0].unverified.is_empty());
+    world.assert_identical();
+}
+
+#[test]
+fn attach_after_a_crash_prefers_the_source_with_trusted_checksums() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    let value = world.replicas[1].value(5);
+    world.replicas[0].forgets_checksums = true;
+    world.replicas[0].rot(5);
+    world.crash(slot);
+    world.kill(0, false);
+    world.revive(0);
+    world.attach(0, &[]);
+    world.run(ms(6000));
+    assert_eq!((world.isr(), world.replicas[0].value(5)), (vec![0, 1], value));
+    assert!(world.replicas[0].unverified.is_empty());
+}
+
+#[test]
+fn resync_keeps_its_progress_through_snapshots_that_fail() {
+    let mut world = World::new(3, 2, &[0]);
+    world.size = 40 * REGION;
+    for replica in &mut world.replicas {
+        replica.size = world.size;
+    }
+    for region in 0..40 {
+        world.replicas[0].preset(region * REGION / BLOCK, 1_000_000 + region);
+    }
+    world.replicas[0].snapshots_full = true;
+    let slot = world.attach(0, &[]);
+    // The resync takes longer than the 5 s that a snapshot waits for it.
+    world.replicas[1].service = ms(150);
+    for _ in 0..300 {
+        world.run(ms(100));
+        world.snapshot(slot);
+    }
+    assert_eq!(world.isr(), [0, 1]);
+    assert!(world.replicas[1].bytes_hashed <= 50 * REGION, "{}", world.replicas[1].bytes_hashed);
+    assert!(
+        (0..40)
+            .all(|region| world.replicas[1].value(region * REGION / BLOCK) == 1_000_000 + region)
+    );
+}
+
+#[test]
+fn resync_waits_for_a_disk_that_is_slow_to_report_a_bad_sector() {
+    let (mut world, slot) = degraded();
+    world.write(slot, 5, 1, false);
+    world.run(ms(50));
+    world.replicas[0].unreadable.insert(5);
+    world.replicas[0].extra = |request| {
+        ms(if request.is_read() && !matches!(request, Request::Dirty { .. }) { 4000 } else { 0 })
+    };
+    world.revive(1);
+    world.run(ms(60_000));
+    assert_eq!((world.isr(), world.all_lost()), (vec![0, 1], vec![lost(None, 5)]));
+}

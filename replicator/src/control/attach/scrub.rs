@@ -1,0 +1,119 @@
+//! Scrubs a volume on request, whether it is attached or not, and accepts the loss of its unreadable blocks.
+
+use super::internal::{COMMAND_TIMEOUT, Internal, internally};
+use crate::control::damage;
+use crate::control::node::Node;
+use crate::control::status::data_status;
+use core::ops::Range;
+use engine::{CompareResult, LostAction};
+use metadata::{Attachment, Command, Lifecycle};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use tonic::Status;
+use types::{BlockOp, BlockResult, ErrorCode, LostBlocks, SnapshotId, VolumeId};
+
+/// What a scrub does about the blocks that no replica can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::control) enum OnLoss {
+    Report,
+    /// Those of the volume are overwritten with zeros. Those of snapshots stay unreadable, but are no longer
+    /// reported.
+    Accept,
+}
+
+/// Scrubs a volume that is attached here, or detached. The work continues if the call is cancelled.
+pub(in crate::control) async fn scrub(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    on_loss: OnLoss,
+) -> Result<CompareResult, Status> {
+    let node = Arc::clone(node);
+    let work = tokio::spawn(async move {
+        let work = compare(&node, volume, 0..u64::MAX, on_loss);
+        if node.attachments.inner().contains_key(&volume) {
+            return work.await;
+        }
+        while_detached(&node, volume, work).await
+    });
+    work.await.unwrap_or_else(|_| Err(Status::internal("the scrub ended unexpectedly")))
+}
+
+/// Runs `work` with an internal attachment of a detached volume, until another operation needs the volume.
+pub(super) async fn while_detached<T>(
+    node: &Node,
+    volume: VolumeId,
+    work: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let state = node.meta.state();
+    let is_available = state.volumes.get(&volume).is_some_and(|record| {
+        let is_free = record.attachment == Attachment::Detached || record.internal;
+        is_free && record.lifecycle != Lifecycle::Populating && record.reverting_to().is_none()
+    });
+    if !is_available {
+        return Err(Status::not_found(format!(
+            "volume {volume} is neither attached to this node nor detached"
+        )));
+    }
+    let internal = Internal::begin(node, volume, internally(node, volume)?).await?;
+    let result = tokio::select! {
+        result = work => result,
+        () = internal.wanted() => Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(
+            "the scrub was stopped, because another operation needs the volume; repeat it",
+        ))),
+    };
+    let clean = internal.stop().await;
+    internal.release(clean).await;
+    result
+}
+
+/// Compares whole regions with the volume's engine, and records what is lost in them.
+pub(super) async fn compare(
+    node: &Node,
+    volume: VolumeId,
+    bytes: Range<u64>,
+    on_loss: OnLoss,
+) -> Result<CompareResult, Status> {
+    let compared = node.data.compare(volume, bytes.clone()).await;
+    let result = compared.map_err(|error| data_status("comparing replicas", &error))?;
+    if on_loss == OnLoss::Accept && !result.lost.is_empty() {
+        accept(node, volume, &result.lost).await?;
+        damage::record_loss(node, volume, bytes, &[]).await;
+    } else {
+        damage::record_loss(node, volume, bytes, &result.lost).await;
+    }
+    Ok(result)
+}
+
+async fn accept(node: &Node, volume: VolumeId, lost: &[LostBlocks]) -> Result<(), Status> {
+    // This comes first, because it is refused before cluster version 3.
+    let snapshots: BTreeSet<SnapshotId> = lost.iter().filter_map(|run| run.snapshot).collect();
+    node.proposer.propose(Command::AcceptLoss { volume, snapshots }, COMMAND_TIMEOUT).await?;
+
+    let mut blocks = 0;
+    for run in lost.iter().filter(|run| run.snapshot.is_none()) {
+        for offset in run.offsets() {
+            written(node.data.lost(volume, offset, LostAction::Accept).await)?;
+            blocks += 1;
+        }
+        // The engine counts the blocks as lost until it has checked them again.
+        let _ = node.data.recheck(volume, (run.offset / types::REGION) as u32).await;
+    }
+    written(node.data.io(volume, BlockOp::Flush).await)?;
+
+    let message =
+        format!("the loss was accepted, and {blocks} blocks of 4 KiB were overwritten with zeros");
+    node.proposer
+        .propose(Command::RecordAction { volume: Some(volume), message }, COMMAND_TIMEOUT)
+        .await?;
+    Ok(())
+}
+
+fn written(result: Result<BlockResult, data::DataError>) -> Result<(), Status> {
+    match result {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error)) => {
+            Err(Status::aborted(format!("overwriting the lost blocks: {error}; try again")))
+        }
+        Err(error) => Err(data_status("overwriting the lost blocks", &error)),
+    }
+}

@@ -1,0 +1,61 @@
+//! The disk I/O that finds, repairs and marks damaged blocks (docs/decisions/0091-checks-and-lost-blocks.md).
+
+use types::{BLOCK, Buf, BufMut, EngineInstance, crc32c};
+
+use super::Pool;
+use super::io::{Io, Purpose};
+use super::reads;
+use crate::api::Output;
+use crate::format::crcs::BlockCrcs;
+use crate::format::layout::ReplicaIndex;
+use crate::format::lost::mark_lost;
+use crate::slab::Key;
+
+impl Pool {
+    /// Reads `span`, which starts `at` bytes into request `op`, and reports the state of each block. The
+    /// hashes are keyed with `key`. With `trust`, unknown checksums are learned.
+    pub(crate) fn check(
+        &mut self,
+        (op, at): (Key, u32),
+        span: (u64, u64),
+        key: EngineInstance,
+        trust: bool,
+        out: &mut Vec<Output>,
+    ) {
+        let purpose = Purpose::Check { op, at, key, trust };
+        reads::begin(purpose, span, span, &mut self.checksums, &mut self.space, &mut self.ios, out);
+    }
+
+    /// Overwrites the block at this pool offset, even if it is shared. Its checksum stays in force until
+    /// the write has ended, so neither a concurrent read or merge nor a crash can hide the damage.
+    pub(crate) fn repair(
+        &mut self,
+        op: Key,
+        index: ReplicaIndex,
+        offset: u64,
+        data: Buf,
+    ) -> Output {
+        self.space.pin((offset, BLOCK));
+        let crc = crc32c(data.as_slice());
+        self.ios.write(Io::Repair { op, index, offset, crc }, offset, data)
+    }
+
+    /// Like [`Self::write`], with the marker of a lost block as data.
+    pub(crate) fn write_lost(
+        &mut self,
+        op: Key,
+        index: ReplicaIndex,
+        offset: u64,
+        out: &mut Vec<Output>,
+    ) -> u32 {
+        let layout = self.state().layout();
+        let (logical, within) = layout.logical_at(offset);
+        let Some(physical) = self.state().versions(index).physical(logical) else { return 0 };
+        let mut marker = BufMut::zeroed(BLOCK as usize);
+        mark_lost(marker.as_mut_slice(), self.secret, layout.extent_offset(physical) + within);
+        let marker = marker.freeze();
+        self.log_redirected(index, offset, &marker, &BlockCrcs::of(marker.as_slice()));
+        // With a matching checksum, the marker would be served as data.
+        self.write_in_place(op, index, offset, &marker, &BlockCrcs::unknown(), out)
+    }
+}

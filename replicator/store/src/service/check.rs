@@ -1,0 +1,150 @@
+//! Check requests, which report the state of each block of a region
+//! (docs/decisions/0091-checks-and-lost-blocks.md).
+
+use types::{BLOCK, Buf, REGION, in_bounds};
+use wire::{Block, Digest, Reply, WireError};
+
+use super::op::{Check, OpKind, Scope};
+use super::sessions::{Caller, Sessions, invalid};
+use crate::api::{Event, Output};
+use crate::format::layout::{Region, ReplicaIndex, Version};
+use crate::pool::Pool;
+use crate::slab::Key;
+
+pub(super) fn begin(
+    pool: &mut Pool,
+    sessions: &mut Sessions,
+    caller: &Caller,
+    scope: Scope,
+    out: &mut Vec<Output>,
+) -> Result<(), WireError> {
+    let Scope { offset, len, .. } = scope;
+    let replica = &pool.state()[caller.replica];
+    let (version, size) = replica.version(scope.snapshot).ok_or(WireError::NoSnapshot)?;
+    let base = match scope.base {
+        Some(base) => Some(replica.find(base).ok_or(WireError::NoSnapshot)?.version),
+        None => None,
+    };
+    if !in_bounds(offset, len, size) || offset % REGION + len > REGION {
+        return Err(invalid("offset or length of a check"));
+    }
+
+    let mut blocks = Vec::new();
+    // Each read is an offset in the request, and a span of the pool.
+    let mut reads: Vec<(u64, (u64, u64))> = Vec::new();
+    for (at, stored) in unshared(pool, caller.replica, version, base, scope) {
+        blocks.resize((len / BLOCK) as usize, Block::Shared);
+        let within = at - offset;
+        match (stored, reads.last_mut()) {
+            (None, _) => blocks[(within / BLOCK) as usize] = Block::Verified(Digest::ZEROS),
+            (Some(stored), Some((from, (start, len))))
+                if *from + *len == within && *start + *len == stored =>
+            {
+                *len += BLOCK;
+            }
+            (Some(stored), _) => reads.push((within, (stored, BLOCK))),
+        }
+    }
+
+    let key =
+        sessions.begin(caller, OpKind::Check(Check { scope, instance: caller.instance, blocks }));
+    for (within, span) in reads {
+        sessions.submitted(key, 1);
+        pool.check((key, within as u32), span, caller.instance, scope.trust, out);
+    }
+    try_finish(pool, sessions, key, out);
+    Ok(())
+}
+
+/// The blocks of `version` that it does not share with `base`: the offset of each in the volume, and in the
+/// pool if it is allocated.
+fn unshared(
+    pool: &Pool,
+    index: ReplicaIndex,
+    version: Option<Version>,
+    base: Option<Version>,
+    Scope { offset, len, .. }: Scope,
+) -> Vec<(u64, Option<u64>)> {
+    let versions = pool.state().versions(index);
+    let layout = pool.state().layout();
+    let locate = |version, at| pool.span(index, version, at, BLOCK).map(|(stored, _)| stored);
+    let mut blocks = Vec::new();
+    let mut at = offset;
+    while at < offset + len {
+        let (logical, within) = layout.logical_at(at);
+        let extent_of_base = base.and_then(|base| versions.physical_in(Some(base), logical));
+        if versions.physical_in(version, logical) == extent_of_base {
+            at += layout.extent_size - within;
+            continue;
+        }
+        let stored = locate(version, at);
+        if stored != base.and_then(|base| locate(Some(base), at)) {
+            blocks.push((at, stored));
+        }
+        at += BLOCK;
+    }
+    blocks
+}
+
+/// Handles the completed read at byte `within` of the request.
+pub(super) fn read_ended(
+    pool: &mut Pool,
+    sessions: &mut Sessions,
+    (key, within): (Key, u32),
+    found: &[Block],
+    data: &Result<Buf, i32>,
+    out: &mut Vec<Output>,
+) {
+    let Some(op) = sessions.op_mut(key) else { return };
+    op.io_ended();
+    let index = op.replica();
+    let OpKind::Check(check) = op.kind_mut() else { return };
+    check.blocks[within as usize / BLOCK as usize..][..found.len()].copy_from_slice(found);
+    let (scope, instance) = (check.scope, check.instance);
+
+    let replica = pool.state().replica(index);
+    let version = replica.and_then(|replica| replica.version(scope.snapshot));
+    let (Some(replica), Some((version, _))) = (replica.map(|of| of.attrs().replica), version)
+    else {
+        op.fail(WireError::NoSnapshot);
+        return try_finish(pool, sessions, key, out);
+    };
+    for (block, within) in found.iter().zip((within..).step_by(BLOCK as usize)) {
+        let offset = scope.offset + u64::from(within);
+        match (block, data) {
+            // A disk error does not say which block is bad.
+            (_, Err(_)) if found.len() > 1 => {
+                if let Some(span) = pool.span(index, version, offset, BLOCK) {
+                    sessions.submitted(key, 1);
+                    pool.check((key, within), span, instance, scope.trust, out);
+                }
+            }
+            (_, &Err(errno)) => {
+                out.push(Output::Event(Event::ReadError { replica, offset, errno }))
+            }
+            (Block::Damaged { .. }, _) => {
+                out.push(Output::Event(Event::ChecksumMismatch { replica, offset }));
+            }
+            _ => {}
+        }
+    }
+    try_finish(pool, sessions, key, out);
+}
+
+/// Replies once no read is in flight.
+fn try_finish(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
+    let Some(op) = sessions.op_mut(key).filter(|op| op.io() == 0) else { return };
+    let index = op.replica();
+    let OpKind::Check(Check { scope, blocks, .. }) = op.kind_mut() else { return };
+    let (scope, blocks) = (*scope, std::mem::take(blocks));
+
+    // An engine checks the head last, so the blocks that it shares with the base are verified by now.
+    let size = pool.state().replica(index).map_or(0, |replica| replica.attrs().size);
+    let covers_region = scope.len == REGION
+        || (scope.offset.is_multiple_of(REGION) && scope.offset + scope.len == size);
+    let is_verified = !blocks.iter().any(|block| matches!(block, Block::Unverified(_)));
+    if scope.snapshot.is_none() && covers_region && is_verified {
+        pool.set_verified(index, Region((scope.offset / REGION) as u32));
+    }
+    sessions.finish(pool, key, Reply::Blocks(blocks), out);
+}

@@ -1,0 +1,230 @@
+//! Checks, repairs, lost blocks, and the checksums after a restart (decisions 91 and 92).
+
+use store::{Admin, Input, SessionId};
+use types::{BLOCK, Era, SnapshotId, crc32c};
+use wire::{Block, Reply, Request, Role, WireError};
+
+use crate::disk::Rng;
+use crate::node::{DiskOp, MIB, Node, filled, incarnation, replica, volume, write};
+
+const SIZE: u64 = 2 * MIB;
+
+fn id(n: u8) -> SnapshotId {
+    SnapshotId::from_bytes([n; 16])
+}
+
+/// Replica 1, whose first region is filled with ones.
+fn written() -> (Node, SessionId) {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, SIZE);
+    let (session, _) = node.attach(1, 1, Role::Engine);
+    assert_eq!(node.write(session, 0, filled(MIB, 1), 1), Reply::Done);
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+    (node, session)
+}
+
+fn snapshot(node: &mut Node, session: SessionId, n: u8) {
+    assert_eq!(node.ask(session, Request::Snapshot { snapshot: id(n), size: SIZE }), Reply::Done);
+}
+
+fn stored(node: &Node, snapshot: Option<SnapshotId>, block: u64) -> u64 {
+    node.store.locate(replica(1), snapshot, block * BLOCK).unwrap().unwrap().offset
+}
+
+fn corrupt(node: &mut Node, snapshot: Option<SnapshotId>, block: u64) {
+    let offset = stored(node, snapshot, block);
+    node.disk.persist();
+    node.disk.bytes(offset, 3).fill(0xee);
+}
+
+fn request(snapshot: Option<SnapshotId>, base: Option<SnapshotId>, trust: bool) -> Request {
+    Request::Check { snapshot, base, offset: 0, len: MIB as u32, trust }
+}
+
+/// One letter for each of the first four blocks.
+fn check(node: &mut Node, session: SessionId, request: Request) -> String {
+    let Reply::Blocks(blocks) = node.ask(session, request) else { panic!("refused") };
+    let letter = |block: &Block| match block {
+        Block::Shared => 's',
+        Block::Verified(_) => 'v',
+        Block::Unverified(_) => 'u',
+        Block::Damaged { .. } => 'D',
+        Block::Lost => 'L',
+    };
+    blocks.iter().take(4).map(letter).collect()
+}
+
+fn repair(snapshot: Option<SnapshotId>, block: u64, byte: u8) -> Request {
+    Request::Repair { snapshot, offset: block * BLOCK, data: filled(BLOCK, byte) }
+}
+
+fn is_unreadable(node: &mut Node, session: SessionId, block: u64) -> bool {
+    let read = Request::Read { offset: block * BLOCK, len: BLOCK as u32 };
+    matches!(node.ask(session, read), Reply::Failed(WireError::Checksum { .. }))
+}
+
+#[test]
+fn a_check_reads_only_what_a_version_does_not_share_with_its_base() {
+    let (mut node, session) = written();
+    snapshot(&mut node, session, 1);
+    snapshot(&mut node, session, 2);
+    assert_eq!(node.write(session, BLOCK, filled(BLOCK, 2), 1), Reply::Done);
+
+    let mut bytes_read = |request| {
+        node.send(session, request);
+        let reads = node.hold_all();
+        let len = |op: &DiskOp| if let DiskOp::Read { len, .. } = op { u64::from(*len) } else { 0 };
+        let bytes: u64 = reads.iter().map(|io| len(&io.op)).sum();
+        node.resume(reads);
+        node.complete_all();
+        bytes
+    };
+    assert_eq!(bytes_read(request(Some(id(1)), None, false)), MIB);
+    assert_eq!(bytes_read(request(Some(id(2)), Some(id(1)), false)), 0);
+    assert_eq!(bytes_read(request(None, Some(id(2)), false)), BLOCK);
+    assert_eq!(check(&mut node, session, request(None, Some(id(2)), false)), "svss");
+}
+
+#[test]
+fn a_check_names_each_corrupt_or_unreadable_block() {
+    let (mut node, session) = written();
+    corrupt(&mut node, None, 1);
+    let unreadable = stored(&node, None, 3);
+    node.disk.set_bad_blocks(&[unreadable]);
+    assert_eq!(check(&mut node, session, request(None, None, false)), "vDvD");
+    let Reply::Blocks(blocks) = node.ask(session, request(None, None, false)) else { panic!() };
+    assert_eq!(blocks[3], Block::Damaged { expected: Some(crc32c(filled(BLOCK, 1).as_slice())) });
+}
+
+#[test]
+fn one_repair_serves_the_volume_its_snapshot_and_a_clone_and_takes_no_space() {
+    let (mut node, session) = written();
+    snapshot(&mut node, session, 1);
+    let clone = Admin::CloneReplica {
+        volume: volume(2),
+        replica: replica(2),
+        incarnation: incarnation(2),
+        size: SIZE,
+        source: replica(1),
+        snapshot: id(1),
+    };
+    node.admin(clone).unwrap();
+    let (of_clone, _) = node.attach(2, 1, Role::Engine);
+    corrupt(&mut node, None, 1);
+    let free = node.store.stats().free;
+
+    // The clone's engine can change neither an intact block nor a damaged one.
+    assert_eq!(node.ask(of_clone, repair(None, 0, 9)), Reply::Done);
+    assert_eq!(
+        node.ask(of_clone, repair(None, 1, 9)),
+        Reply::Failed(WireError::Checksum { offset: BLOCK })
+    );
+
+    assert_eq!(node.ask(of_clone, repair(None, 1, 1)), Reply::Done);
+    assert_eq!(check(&mut node, session, request(Some(id(1)), None, false)), "vvvv");
+    assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
+    assert_eq!(node.store.stats().free, free);
+}
+
+#[test]
+fn a_write_waits_for_the_repair_of_a_snapshot_whose_block_it_has_inherited() {
+    let (mut node, session) = written();
+    snapshot(&mut node, session, 1);
+    corrupt(&mut node, None, 1);
+    node.send(session, repair(Some(id(1)), 1, 1));
+    node.complete(0);
+    let repair_write = node.hold();
+    assert!(matches!(repair_write.op, DiskOp::Write { .. }));
+
+    node.admin(Admin::DropSnapshot { replica: replica(1), snapshot: id(1) }).unwrap();
+    let seq = node.send(session, write(BLOCK, filled(BLOCK, 2), 1));
+    node.complete_all();
+    assert_eq!(node.take(session, seq), None);
+    node.resume([repair_write]);
+    node.complete_all();
+    assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 2));
+}
+
+#[test]
+fn a_lost_block_stays_lost_through_a_merge_and_a_power_cut_until_it_is_written() {
+    let (mut node, session) = written();
+    let mark = |block| Request::MarkLost { offset: block * BLOCK, era: Era(1) };
+    assert_eq!(node.ask(session, mark(1)), Reply::Done);
+    snapshot(&mut node, session, 1);
+    // These go to a redirect extent, and to one that was not allocated.
+    assert_eq!(node.ask(session, mark(2)), Reply::Done);
+    assert_eq!(node.ask(session, mark(300)), Reply::Done);
+    node.merge();
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+
+    let mut node = node.crash(&mut Rng::new(1), 2);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(check(&mut node, session, request(Some(id(1)), None, false)), "vLvv");
+    assert_eq!(check(&mut node, session, request(None, None, true)), "vLLv");
+    assert!([1, 2, 300].into_iter().all(|block| is_unreadable(&mut node, session, block)));
+
+    assert_eq!(node.write(session, BLOCK, filled(BLOCK, 2), 1), Reply::Done);
+    assert_eq!(node.ask(session, repair(None, 2, 3)), Reply::Done);
+    assert_eq!(check(&mut node, session, request(None, None, false)), "vvvv");
+}
+
+#[test]
+fn after_a_crash_only_a_comparison_makes_a_checksum_trusted() {
+    let (node, _) = written();
+    let mut node = node.restart(1);
+    let (session, info) = node.attach(1, 2, Role::Engine);
+    assert!(info.unverified);
+    node.read(session, 0, MIB as u32);
+    assert_eq!(check(&mut node, session, request(None, None, false)), "uuuu");
+
+    // The region stays listed through a closed era and another crash.
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 3, Role::Engine);
+    let listed = node.ask(session, Request::Unverified { first: 0 });
+    assert_eq!(listed, Reply::Regions { regions: vec![0], next: None });
+
+    assert_eq!(check(&mut node, session, request(None, None, true)), "vvvv");
+    assert_eq!(node.store.unverified(), []);
+    corrupt(&mut node, None, 1);
+    assert!(is_unreadable(&mut node, session, 1));
+}
+
+#[test]
+fn after_a_shutdown_nothing_is_unverified_even_if_the_power_is_cut() {
+    for seed in 0..20 {
+        let (mut node, session) = written();
+        // This write is in flight when the shutdown begins.
+        node.send(session, write(0, filled(BLOCK, 2), 1));
+        node.step(Input::Admin { op: 1, admin: Admin::Shutdown });
+        assert!(node.session(Node::hello(1, 2, Role::Engine)).is_err());
+        node.complete_all();
+        assert_eq!(node.admin.remove(&1), Some(Ok(())));
+
+        let mut node = node.crash(&mut Rng::new(seed), 2);
+        corrupt(&mut node, None, 1);
+        let (session, info) = node.attach(1, 2, Role::Engine);
+        assert!(!info.unverified);
+        assert_eq!(check(&mut node, session, request(None, None, false)), "vDvv");
+
+        // The next crash is one again.
+        assert_eq!(node.write(session, 0, filled(BLOCK, 3), 1), Reply::Done);
+        let mut node = node.restart(2);
+        let (session, _) = node.attach(1, 3, Role::Engine);
+        assert_eq!(node.read(session, 0, BLOCK as u32), filled(BLOCK, 3));
+    }
+}
+
+#[test]
+fn a_shutdown_does_not_revive_the_checksums_that_a_crash_has_outdated() {
+    let (mut node, session) = written();
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
+    assert_eq!(node.write(session, 0, filled(BLOCK, 2), 2), Reply::Done);
+    let mut node = node.restart(1);
+    node.admin(Admin::Shutdown).unwrap();
+
+    let mut node = node.restart(1);
+    let (session, info) = node.attach(1, 2, Role::Engine);
+    assert!(info.unverified);
+    assert_eq!(node.read(session, 0, BLOCK as u32), filled(BLOCK, 2));
+}

@@ -22,6 +22,7 @@ const STORED: &[&str] = &[
     "ReplicaProgress",
     "Segment",
     "Snapshot",
+    "StalledJob",
     "Task",
     "Tls",
     "Volume",

@@ -170,6 +170,11 @@ conditions! {
          no new replicas, and after 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and check the disk and its cable. Before you replace it, \
          run `holdfast pool drain NODE PATH`.";
+    NodeDuplicated, Degraded, "a copy of a node is running beside it",
+        "A machine was cloned, or restored while the original was running. The replicator that \
+         started later is refused, but could take the node's place if both restart.",
+        "Stop the refused replicator permanently, and erase its data directory and pools. If it is \
+         the one with the newer data, stop the other one instead, and then restart it.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
         "Start NODE or its replicator, or put its disk into a new node. If both are gone \
@@ -219,6 +224,12 @@ conditions! {
         "No node that could take the replica has both enough free space and a working data path.",
         "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \
          itself.";
+    JobStalled, Degraded, "a job makes no progress",
+        "A rebuild, move, drain, merge, restore, schedule or other background job has got no further \
+         for a minute, or keeps starting over.",
+        "Fix what its last error names; the job then continues by itself. A replica that cannot be \
+         resynced for 5 minutes is replaced if another pool can take it. Without an error, see \
+         `holdfast events`, and for a backup `kubectl get backupschedules`.";
     TooFewNodes, Degraded, "too few replicas in sync, and no node for another",
         "Each replica needs its own node that is up, has a working pool, and is in the volume's \
          allowed topology.",

@@ -1,6 +1,8 @@
 //! The state of a cluster as observed at one moment.
 
-use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, Task, Volume};
+use client::api::{
+    Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, StalledJob, Task, Volume,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 pub use types::format_size as size;
@@ -62,6 +64,11 @@ impl Observation {
             .iter()
             .chain(&self.unbound)
             .find(|volume| volume.volume_id == volume_id)
+    }
+
+    /// The jobs on a volume that make no progress.
+    pub fn stalled_jobs_of(&self, volume: &Volume) -> impl Iterator<Item = &StalledJob> {
+        self.cluster.stalled_jobs.iter().filter(|job| job.volume_id == volume.volume_id)
     }
 
     /// The tasks in progress on a volume.

@@ -7,7 +7,7 @@ use crate::observation::{Observation, in_sync, label};
 use crate::paths::{self, Path};
 use client::api::{
     Attachment, GetNodeResponse, Node, NodeState, Pool, PoolMode, PoolState, RaftRole,
-    ReplicaStatus, Volume, VolumeState,
+    ReplicaStatus, StalledJob, Volume, VolumeState,
 };
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -52,6 +52,18 @@ impl Reason {
         Self { next: reason.next.replace("NODE", &path.to.name), ..reason }
     }
 
+    /// It has no `node`, because the job's source may be at fault as well as its target.
+    pub(crate) fn of_stalled_job(job: &StalledJob) -> Self {
+        let StalledJob { kind, subject, last_error, .. } = job;
+        let minutes = job.stalled_seconds / 60;
+        let mut text = format!("the {kind} of {subject} has made no progress for {minutes} min");
+        if !last_error.is_empty() {
+            text += &format!("; last error: {last_error}");
+        }
+        let volumes = Vec::from_iter((!job.volume_id.is_empty()).then(|| job.volume_id.clone()));
+        Self { volumes, ..Self::new(Condition::JobStalled, text) }
+    }
+
     pub(crate) fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
         let why = Some(&volume.rebuild_blocked).filter(|why| !why.is_empty())?;
         let text = format!("the rebuild of {} is held back ({why})", label(volume));
@@ -85,6 +97,7 @@ pub fn assess(seen: &Observation) -> Verdict {
     for node in &seen.cluster.nodes {
         let found = of_node(seen, node)
             .into_iter()
+            .chain(duplicates(seen, node))
             .chain(of_pools(seen, node))
             .chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
@@ -96,6 +109,7 @@ pub fn assess(seen: &Observation) -> Verdict {
     }
     reasons.extend(paths::broken(seen).map(|path| Reason::of_path(&path)));
     reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
+    reasons.extend(of_stalled_jobs(&seen.cluster.stalled_jobs));
     for (condition, volumes) in of_volumes(seen) {
         let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
         let names = abridged(names);
@@ -120,6 +134,19 @@ pub fn assess(seen: &Observation) -> Verdict {
     }
     reasons.sort_by_key(|reason| reason.condition);
     Verdict { health: reasons.first().map_or(Health::Healthy, |reason| reason.health), reasons }
+}
+
+/// A reason for each of the first few jobs, and one for all others.
+fn of_stalled_jobs(jobs: &[StalledJob]) -> Vec<Reason> {
+    let (first, others) = jobs.split_at(jobs.len().min(MAX_NAMED));
+    let mut reasons: Vec<_> = first.iter().map(Reason::of_stalled_job).collect();
+    if !others.is_empty() {
+        let subjects = abridged(others.iter().map(|job| job.subject.as_str()));
+        let text = format!("further jobs make no progress: {subjects}");
+        let volumes = others.iter().flat_map(|job| Reason::of_stalled_job(job).volumes).collect();
+        reasons.push(Reason { volumes, ..Reason::new(Condition::JobStalled, text) });
+    }
+    reasons
 }
 
 /// The first few of `names`, and the number of the others.
@@ -272,6 +299,17 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     })
 }
 
+fn duplicates(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
+    let report = seen.report(node.node).filter(|report| !report.duplicates.is_empty())?;
+    let text = format!(
+        "node {} is running at {}, and a copy of it at {} is refused",
+        node.name,
+        report.control_address,
+        report.duplicates.join(" and at ")
+    );
+    Some((Condition::NodeDuplicated, text))
+}
+
 /// Pools are assessed from the node's own report, because a new leader has no figures yet.
 fn of_pools(seen: &Observation, node: &Node) -> Vec<(Condition, String)> {
     let report = seen
@@ -392,6 +430,8 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
         _ if volume.failed => Some(Condition::VolumeFailed),
         _ if in_sync(volume) >= volume.repl as usize => None,
         _ if eligible_nodes(seen, volume) <= in_sync(volume) => Some(Condition::TooFewNodes),
+        // The advice to wait would be wrong.
+        _ if seen.stalled_jobs_of(volume).any(|job| job.kind == "rebuild") => None,
         _ => Some(Condition::UnderReplicated),
     }
 }
@@ -452,6 +492,27 @@ mod tests {
     }
 
     #[test]
+    fn stalled_rebuild_is_reported_with_its_error_instead_of_the_advice_to_wait() {
+        let mut seen = healthy();
+        let volume = &mut seen.cluster.volumes[0];
+        volume.replicas[1].set_status(ReplicaStatus::Rebuilding);
+        let job = StalledJob {
+            kind: "rebuild".into(),
+            subject: "shop/data-pg-0 on n2".into(),
+            volume_id: volume.volume_id.clone(),
+            stalled_seconds: 130,
+            last_error: "bad block".into(),
+            node: 2,
+        };
+        seen.cluster.stalled_jobs = vec![job.clone()];
+        let text = "the rebuild of shop/data-pg-0 on n2 has made no progress for 2 min; last error: bad block";
+        let texts: Vec<_> = assess(&seen).reasons.into_iter().map(|reason| reason.text).collect();
+        assert_eq!(texts, [text]);
+        seen.cluster.stalled_jobs = vec![job; 100];
+        assert_eq!(assess(&seen).reasons.len(), MAX_NAMED + 1);
+    }
+
+    #[test]
     fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         assert_eq!(assess(&healthy()), Verdict { health: Health::Healthy, reasons: Vec::new() });
         type Damage = fn(&mut Observation);
@@ -508,6 +569,14 @@ mod tests {
             (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
             (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
             (|s| s.cluster.volumes[0].rebuild_blocked = "n3".into(), Degraded, "held back (n3)"),
+            (
+                |s| {
+                    report(s, 2).control_address = "10.0.0.2:1".into();
+                    report(s, 2).duplicates = vec!["10.0.0.9:1".into()];
+                },
+                Degraded,
+                "n2 is running at 10.0.0.2:1, and a copy of it at 10.0.0.9:1",
+            ),
             (|s| break_path(s, 1, 2), Degraded, "path from n1 to n2"),
             // Anything that could not be checked lowers the health, too.
             (|s| silence(s, 3), Degraded, "n3 does not respond"),

@@ -214,6 +214,11 @@ impl Case<'_> {
             })
             .or_else(|| self.dead_mounts(member?))
             .or_else(|| {
+                let job =
+                    self.seen.cluster.stalled_jobs.iter().find(|job| Some(job.node) == member)?;
+                Some(Finding::of_reason(&Reason::of_stalled_job(job)))
+            })
+            .or_else(|| {
                 fenced.then(|| Finding::new(table::TAINTED, "it has the taint holdfast.dev/fenced"))
             })
             .or_else(|| self.notices(|node, volume| Some(node) == member && volume.is_empty()));
@@ -237,11 +242,18 @@ impl Case<'_> {
     /// A broken path or a lack of space that keeps data from reaching a replica.
     fn obstacle(&self, volume: &Volume) -> Option<Finding> {
         let path = self.broken_path(|path| path.affects(volume));
-        path.or_else(|| Reason::of_blocked_rebuild(volume)).as_ref().map(Finding::of_reason)
+        let reason = path.or_else(|| Reason::of_blocked_rebuild(volume));
+        reason.as_ref().map(Finding::of_reason).or_else(|| self.stalled_job(volume))
+    }
+
+    fn stalled_job(&self, volume: &Volume) -> Option<Finding> {
+        let job = self.seen.stalled_jobs_of(volume).next()?;
+        Some(Finding::of_reason(&Reason::of_stalled_job(job)))
     }
 
     fn condition(&self, volume: &Volume) -> Option<Condition> {
-        self.reasons.iter().find(|r| r.volumes.contains(&volume.volume_id)).map(|r| r.condition)
+        let mut reasons = self.reasons.iter().filter(|r| r.condition != Condition::JobStalled);
+        reasons.find(|r| r.volumes.contains(&volume.volume_id)).map(|r| r.condition)
     }
 
     /// A problem that makes the volume unusable.
@@ -269,6 +281,11 @@ impl Case<'_> {
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),
             (Some(condition @ Condition::ImportInterrupted), _) => condition.cause(),
+            (_, VolumeState::Creating | VolumeState::Populating | VolumeState::Deleting)
+                if self.stalled_job(volume).is_some() =>
+            {
+                return self.stalled_job(volume);
+            }
             (_, VolumeState::Creating | VolumeState::Populating) => table::NOT_READY,
             (_, VolumeState::Deleting) => table::DELETING,
             (_, VolumeState::Fenced) if volume.fence_sealed_by.is_empty() => table::FENCING,

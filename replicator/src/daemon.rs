@@ -1,7 +1,7 @@
 //! Starts the parts of the daemon in order, and shuts them down.
 
 use crate::config::Config;
-use crate::control::{self, DiskError, Disks, ListenError, Parts, RunError};
+use crate::control::{self, DiskError, Disks, Identities, ListenError, Parts, RunError};
 use crate::crash_reason;
 use crate::meta::{self, MetaConfig, MetaError};
 use credentials::{Credentials, Subject};
@@ -100,7 +100,7 @@ pub async fn run(config: Config) -> Result<(), DaemonError> {
 ///
 /// # Errors
 /// [`DaemonError`]; nothing is left running.
-pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
+pub async fn serve(config: Config, mut stopped: watch::Receiver<bool>) -> Result<(), DaemonError> {
     if config.pools.is_empty() && config.has_no_peers() && !config.data_dir.join("meta").exists() {
         return Err(DaemonError::NoPeers);
     }
@@ -192,6 +192,7 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
 
     let node = config.node;
     let socket = config.control_socket.clone();
+    let identities = Identities::new(&config, credentials.clone());
     let parts = Parts {
         config,
         credentials,
@@ -208,7 +209,7 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
         stalled,
         former,
     };
-    let result = control::run(parts, stopped).await;
+    let result = control::run(parts, stopped.clone()).await;
     // Wait for the threads' last writes, so that the next daemon finds the pools unlocked.
     if !tokio::task::spawn_blocking(move || data.shutdown()).await.unwrap_or(false) {
         tracing::warn!(%node, "a data thread did not exit cleanly");
@@ -216,6 +217,12 @@ pub async fn serve(config: Config, stopped: watch::Receiver<bool>) -> Result<(),
     meta.shutdown().await;
     // If this fails, the next daemon replaces the socket.
     let _ = std::fs::remove_file(socket);
+    if let Err(RunError::Duplicate(duplicate)) = result {
+        tokio::select! {
+            never = identities.stay_refused(duplicate) => never,
+            _ = stopped.wait_for(|stopped| *stopped) => {}
+        }
+    }
     tracing::info!(%node, "stopped");
     Ok(result?)
 }

@@ -4,6 +4,7 @@
 mod bit_rot;
 mod common;
 mod control_plane;
+mod copied_node;
 mod damage;
 mod data_path;
 mod group_snapshots;
@@ -13,3 +14,4 @@ mod pool_swap;
 mod replacement;
 mod snapshots;
 mod stalled;
+mod stalled_jobs;

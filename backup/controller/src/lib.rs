@@ -16,7 +16,10 @@ mod watch;
 
 use api::{Api, Error, HOLDFAST, Result};
 use client::Client;
+use client::api::job_report::Subject;
+use client::api::{JobReport, ReportJobsRequest};
 use core::time::Duration;
+use health::kubernetes::full_name;
 use mover::Movers;
 use schedule::Schedule;
 use tokio::sync::Notify;
@@ -80,12 +83,21 @@ struct Pass {
 async fn reconcile(api: &Api) -> Result<Pass> {
     let mut movers = Movers::list(api).await?;
     let mut results = Vec::new();
+    let mut failures = Vec::new();
     for schedule in Schedule::list(api).await? {
-        results.push(run::advance(api, &mut movers, &schedule).await);
+        let result = run::advance(api, &mut movers, &schedule).await;
+        let error = result.as_ref().err().map(ToString::to_string).or_else(|| schedule.failure());
+        if let Some(error) = error {
+            failures.push((Subject::Schedule(full_name(&schedule.object)), error));
+        }
+        results.push(result);
     }
     for source in api.list(&format!("{HOLDFAST}/backupsources"), "").await? {
-        results.push(populate::claims_of(api, &mut movers, &source).await.map(|()| false));
+        results.push(
+            populate::claims_of(api, &mut movers, &source, &mut failures).await.map(|()| false),
+        );
     }
+    report(api, failures).await;
     let errors =
         results.iter().filter_map(|it| it.as_ref().err()).inspect(|error| log(error)).count();
     let is_idle = errors == 0 && !movers.is_any_wanted();
@@ -94,6 +106,15 @@ async fn reconcile(api: &Api) -> Result<Pass> {
         movers.delete_unwanted().await?;
     }
     Ok(Pass { ended_a_run: results.iter().any(|it| matches!(it, Ok(true))), is_idle })
+}
+
+/// Tells the cluster which jobs fail and why, for `holdfast status` and the alerts.
+async fn report(api: &Api, failures: Vec<(Subject, String)>) {
+    let report = |(subject, last_error)| JobReport { subject: Some(subject), done: 0, last_error };
+    let request = ReportJobsRequest { jobs: failures.into_iter().map(report).collect() };
+    if let Err(error) = api.cluster.with_deadline(POLL_INTERVAL).report_jobs(&request).await {
+        tracing::debug!(%error, "cannot report the failing jobs");
+    }
 }
 
 fn log(error: &Error) {

@@ -6,9 +6,10 @@
 
 use crate::api::{Api, Error, Result, VOLUMES, name, namespace, owned_by, revision, within};
 use crate::mover::{Movers, State, Task};
+use client::api::job_report;
 use client::backup::RESTORE_ANNOTATION;
 use client::credentials::Subject;
-use health::kubernetes::text;
+use health::kubernetes::{full_name, text};
 use k8s::{EventSpec, EventTarget};
 use serde_json::{Value, json};
 
@@ -16,7 +17,13 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Shows the progress or the error on the claim.
 const PROGRESS: &str = "holdfast.dev/restore";
 
-pub async fn claims_of(api: &Api, movers: &mut Movers<'_>, source: &Value) -> Result<()> {
+/// Advances the restores from `source`, and adds those that fail to `failures`.
+pub async fn claims_of(
+    api: &Api,
+    movers: &mut Movers<'_>,
+    source: &Value,
+    failures: &mut Vec<(job_report::Subject, String)>,
+) -> Result<()> {
     let path = within(namespace(source), "persistentvolumeclaims");
     let reference =
         json!({ "apiGroup": "holdfast.dev", "kind": "BackupSource", "name": name(source) });
@@ -32,7 +39,10 @@ pub async fn claims_of(api: &Api, movers: &mut Movers<'_>, source: &Value) -> Re
         match restore.advance(movers, temporary).await {
             Ok(None) => {}
             Ok(Some(progress)) => restore.show(progress, false).await?,
-            Err(error) if error.is_lasting() => restore.show(error.to_string(), true).await?,
+            Err(error) if error.is_lasting() => {
+                failures.push((job_report::Subject::Claim(full_name(claim)), error.to_string()));
+                restore.show(error.to_string(), true).await?;
+            }
             Err(error) => return Err(error),
         }
     }

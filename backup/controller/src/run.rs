@@ -3,7 +3,7 @@
 use crate::api::{Api, Error, HOLDFAST, Result, revision, within};
 use crate::claims;
 use crate::mover::{Movers, State, Task};
-use crate::schedule::{Group, Schedule, Status};
+use crate::schedule::{Group, NO_CLAIMS, Schedule, Status};
 use client::api::GroupSnapshot;
 use client::credentials::Subject;
 use client::credentials::secret::digest;
@@ -73,7 +73,7 @@ async fn next_status(
         }
     };
     if pending.is_empty() {
-        status.error = "spec.selector: no bound Holdfast claim matches".into();
+        status.error = NO_CLAIMS.into();
     } else if !pending.contains(&Group::new()) {
         pending.push(Group::new());
     }

@@ -8,6 +8,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+/// The error of a schedule that has nothing to do.
+pub const NO_CLAIMS: &str = "spec.selector: no bound Holdfast claim matches";
+
 /// Claims (`namespace/name`) that are taken at one moment, with the ids of their volumes.
 pub type Group = std::collections::BTreeMap<String, String>;
 
@@ -64,6 +67,12 @@ impl Schedule {
 
     pub fn status(&self) -> Status {
         Status::deserialize(&self.object["status"]).unwrap_or_default()
+    }
+
+    /// Why the last run failed, if the schedule has work to do.
+    pub fn failure(&self) -> Option<String> {
+        let error = self.status().error;
+        (!error.is_empty() && error != NO_CLAIMS && !self.is_suspended()).then_some(error)
     }
 
     pub fn series(&self) -> Series {

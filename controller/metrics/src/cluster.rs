@@ -3,12 +3,25 @@
 use super::text::{Labels, Text, having};
 use client::api::{GetClusterResponse, NodeState, RaftRole};
 use client::record::{Failover, STEPS};
+use std::collections::BTreeSet;
 
 /// Writes the leader's view of the cluster and of each node.
 pub fn write(text: &mut Text, cluster: &GetClusterResponse) {
     text.single("volumes", "Number of volumes.", cluster.volumes.len());
     let help = "Number of volumes with fewer reachable in-sync replicas than desired.";
     text.single("volumes_degraded", help, cluster.volumes.iter().filter(|v| v.degraded).count());
+
+    let mut jobs = Vec::new();
+    let mut written = BTreeSet::new();
+    for job in &cluster.stalled_jobs {
+        // A deleted volume may have the name of another, and a series must be unique.
+        if written.insert((&job.kind, &job.subject)) {
+            let labels = Labels::default().and("kind", &job.kind).and("subject", &job.subject);
+            jobs.push((labels, job.stalled_seconds));
+        }
+    }
+    let help = "How long a stalled job has made no progress.";
+    text.each("job_stalled_seconds", help, &jobs, |seconds| *seconds);
 
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| (Labels::node(&node.name), node)).collect();
     let help = "Whether the node is up.";

@@ -15,9 +15,8 @@ tests:
   - {series: 'holdfast_volume_replicas_in_sync{volume="rebuilt"}', values: 1+0x8 2+0x21}
   - {series: 'holdfast_volume_replicas_desired{volume="gone"}', values: 2+0x30}
   - {series: 'holdfast_volume_replicas_in_sync{volume="gone"}', values: 0+0x30}
-  - {series: 'holdfast_volume_resync_remaining_bytes{volume="short"}', values: 900 800+0x29}
-  - {series: 'holdfast_volume_resync_remaining_bytes{volume="slow"}', values: 900-1x30}
-  - {series: 'holdfast_volume_resync_remaining_bytes{volume="rebuilt"}', values: 0+0x30}
+  - {series: 'holdfast_job_stalled_seconds{kind="rebuild",subject="short"}', values: 60+60x30}
+  - {series: 'holdfast_job_stalled_seconds{kind="move",subject="slow"}', values: 60 120 stale}
   promql_expr_test:
   - expr: &firing count without (alertstate, severity) (ALERTS{alertstate="firing"})
     eval_time: 8m
@@ -28,7 +27,7 @@ tests:
     exp_samples:
     - {value: 1, labels: '{alertname="HoldfastVolumeUnavailable",volume="gone"}'}
     - {value: 1, labels: '{alertname="HoldfastVolumeDegraded",volume="short"}'}
-    - {value: 1, labels: '{alertname="HoldfastResyncStalled",volume="short"}'}
+    - {value: 1, labels: '{alertname="HoldfastJobStalled",kind="rebuild",subject="short"}'}
 
 - name: I/O and damage
   interval: 1m

@@ -224,3 +224,23 @@ fn topology_that_no_node_satisfies_is_explained() {
         assert!(found.next.contains(next), "{name}: {found:?}");
     }
 }
+
+#[test]
+fn stalled_job_is_explained_with_its_last_error() {
+    for state in [VolumeState::Attached, VolumeState::Populating] {
+        let mut seen = healthy();
+        let volume = &mut seen.cluster.volumes[0];
+        volume.set_state(state);
+        let name = volume.name.clone();
+        seen.cluster.stalled_jobs = vec![client::api::StalledJob {
+            volume_id: volume.volume_id.clone(),
+            node: 2,
+            last_error: "bad block".into(),
+            ..Default::default()
+        }];
+        for name in [&name, "n2"] {
+            let finding = why(&seen, &Kubernetes::default(), name).unwrap().finding.unwrap();
+            assert!(finding.facts.contains("last error: bad block"), "{finding:?}");
+        }
+    }
+}

@@ -20,8 +20,8 @@ use crate::api::{
     get_snapshot_request, get_volume_request::By,
 };
 use crate::api::{
-    AwaitBarrierRequest, GetInventoryRequest, GetInventoryResponse, RecoverClusterRequest,
-    RecoveryPlan, RejoinRequest, RejoinResponse,
+    AwaitBarrierRequest, ClaimIdentityRequest, GetInventoryRequest, GetInventoryResponse,
+    RecoverClusterRequest, RecoveryPlan, RejoinRequest, RejoinResponse,
 };
 use crate::route::Scope;
 use crate::{ATTACH_DEADLINE, Client, Error, MAX_MESSAGE, MAX_STATE};
@@ -517,6 +517,11 @@ impl Client {
     /// Asks the leader for a state to replace the caller's Raft log with.
     pub async fn rejoin(&self, request: RejoinRequest) -> Result<RejoinResponse, Error> {
         call!(self, "Rejoin", Leader, Duration::ZERO, peer.rejoin, request)
+    }
+
+    /// Tells the first endpoint that another process wants to run as a node. Not retried.
+    pub async fn claim_identity(&self, request: ClaimIdentityRequest) -> Result<(), Error> {
+        call!(self, "ClaimIdentity", Once, Duration::ZERO, peer.claim_identity, request).map(drop)
     }
 
     /// Returns all that the first endpoint's node knows about the cluster.

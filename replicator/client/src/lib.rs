@@ -62,6 +62,11 @@ pub const CLUSTER: &str = "holdfast-cluster";
 /// Metadata key for the generation of the caller's state, decimal. A replicator of another
 /// generation rejects a Peer call.
 pub const GENERATION: &str = "holdfast-generation";
+/// Metadata key for the calling node and its control address, as `ID@IP:PORT`.
+pub const SENDER: &str = "holdfast-sender";
+/// Metadata key with which a duplicate of a node is refused: the control address at which that node
+/// is running.
+pub const RUNNING_AT: &str = "holdfast-running-at";
 
 /// State shared by all clones of a client.
 #[derive(Default)]
@@ -111,6 +116,8 @@ pub struct Client {
     /// The cluster that the caller is a member of.
     cluster: Option<MetadataValue<Ascii>>,
     generation: Option<u64>,
+    /// The value of [`SENDER`].
+    sender: Option<MetadataValue<Ascii>>,
 }
 
 impl Client {
@@ -141,7 +148,14 @@ impl Client {
     pub fn of(endpoints: Vec<Endpoint>) -> Self {
         let shared = Shared { endpoints, ..Shared::default() };
         let shared = Arc::new(Mutex::new(shared));
-        Self { shared, deadline: DEFAULT_DEADLINE, follow: true, cluster: None, generation: None }
+        Self {
+            shared,
+            deadline: DEFAULT_DEADLINE,
+            follow: true,
+            cluster: None,
+            generation: None,
+            sender: None,
+        }
     }
 
     /// Makes this client and its clones use TLS with `credentials` over TCP, and accept only nodes
@@ -205,12 +219,21 @@ impl Client {
         Self { generation, ..self.clone() }
     }
 
+    /// Returns a clone that sends `node` and its control `address` as [`SENDER`].
+    #[must_use]
+    pub fn as_node(&self, node: types::NodeId, address: core::net::SocketAddr) -> Self {
+        Self { sender: format!("{}@{address}", node.0).parse().ok(), ..self.clone() }
+    }
+
     /// `left` is how long the caller will wait for the response.
     fn request<T>(&self, message: T, left: Duration) -> Request<T> {
         let mut request = Request::new(message);
         deadline::set(&mut request, left);
         if let Some(cluster) = &self.cluster {
             request.metadata_mut().insert(CLUSTER, cluster.clone());
+        }
+        if let Some(sender) = &self.sender {
+            request.metadata_mut().insert(SENDER, sender.clone());
         }
         if let Some(generation) = self.generation {
             request.metadata_mut().insert(GENERATION, generation.into());

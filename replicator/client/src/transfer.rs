@@ -4,7 +4,8 @@ use crate::api::import_request::Part;
 use crate::api::transfer_client::TransferClient;
 use crate::api::{
     DescribeSnapshotRequest, DescribeSnapshotResponse, ExportRequest, ExportResponse, ImageChunk,
-    ImportBegin, ImportRequest, ReadSnapshotRequest, RecordBackupRequest, RestoreBegin, Volume,
+    ImportBegin, ImportRequest, ReadSnapshotRequest, RecordBackupRequest, ReportJobsRequest,
+    RestoreBegin, Volume,
 };
 use crate::route::Scope;
 use crate::{Client, Error};
@@ -106,6 +107,14 @@ impl Client {
             TransferClient::new(channel).record_backup(self.request(request.clone(), left)).await
         };
         self.call("RecordBackup", Scope::Leader, Duration::ZERO, attempt).await.map(drop)
+    }
+
+    /// Tells the leader all schedules and restores that fail.
+    pub async fn report_jobs(&self, request: &ReportJobsRequest) -> Result<(), Error> {
+        let attempt = |channel, left| async move {
+            TransferClient::new(channel).report_jobs(self.request(request.clone(), left)).await
+        };
+        self.call("ReportJobs", Scope::Leader, Duration::ZERO, attempt).await.map(drop)
     }
 }
 

@@ -274,7 +274,7 @@ pub enum Output {
     Resynced { replica: ReplicaId, progress: Progress },
     /// A replica is missing or outdated (R11), and this engine no longer uses it.
     ReplicaFailed {
-        /// It has the right seal, but lacks an era that this engine has closed.
+        /// It has the right seal, but lacks an era or a write of this engine.
         rolled_back: bool,
         replica: ReplicaId,
         /// A human-readable cause.
@@ -363,6 +363,8 @@ pub struct Pause {
     pub waited: Duration,
     /// The nodes whose replicas cannot be reached.
     pub unreachable: Vec<NodeId>,
+    /// The nodes that answer with an older image of their replica (R11).
+    pub older: Vec<NodeId>,
     /// The nodes whose disks have stalled.
     pub stalled: Vec<NodeId>,
 }

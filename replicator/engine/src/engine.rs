@@ -405,6 +405,7 @@ impl Parts {
         match purpose {
             Purpose::Foreground(_) | Purpose::Ping | Purpose::DiskProbe => {}
             Purpose::Seal => links::seal_answered(self, answer),
+            Purpose::ReadBack(expected) => links::read_back_answered(self, expected, &answer),
             Purpose::IsrMark { number } => {
                 self.core.isr_mark_answered(number, &answer);
                 if answer.succeeded() {

@@ -10,6 +10,7 @@ mod eras;
 mod groups;
 mod history;
 mod membership;
+mod older_images;
 mod outages;
 mod repair;
 mod replica;

@@ -6,6 +6,7 @@
 
 use crate::capacity::{self, NodePools, Pool, Pools};
 use crate::fence::{self, Action};
+use crate::jobs::Jobs;
 use crate::liveness::Monitor;
 use crate::membership;
 use crate::paths::BrokenPaths;
@@ -76,6 +77,7 @@ pub struct HeartbeatTable {
     cursor: Option<VolumeId>,
     rebalancer: Rebalancer,
     pub upgrade: Upgrade,
+    pub jobs: Jobs,
     broken_paths: BrokenPaths,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
@@ -107,6 +109,7 @@ impl HeartbeatTable {
             nodes: BTreeMap::new(),
             pools: Pools::new(),
             upgrade: Upgrade::default(),
+            jobs: Jobs::default(),
             broken_paths: BrokenPaths::new(),
             own: BTreeSet::new(),
             versions: BTreeMap::new(),
@@ -223,7 +226,8 @@ impl HeartbeatTable {
         self.worklist.follow(state, now);
         let (gone, targets) = (self.gone_pools(state), self.targets(state));
         let blocked = |id: &VolumeId| {
-            Some((*id, replace::blocked(state, state.volumes.get(id)?, &gone, &targets)?))
+            let volume = state.volumes.get(id)?;
+            Some((*id, replace::blocked(state, volume, &self.gone_for(volume, &gone), &targets)?))
         };
         self.worklist
             .pending
@@ -325,6 +329,19 @@ impl HeartbeatTable {
             .collect()
     }
 
+    /// The pools whose replica of `volume` is to be replaced: those that are `gone`, and those in
+    /// which it cannot be resynced.
+    fn gone_for(&self, volume: &Volume, gone: &[Location]) -> Vec<Location> {
+        let mut pools = self.jobs.failing_pools(volume, self.replace_after);
+        pools.extend(volume.replicas.values().map(|r| r.location()).filter(|at| gone.contains(at)));
+        pools
+    }
+
+    /// See [`Jobs::look`].
+    pub fn look_at_jobs(&mut self, state: &State, now: Instant, unix_ms: u64) {
+        self.jobs.look(&Targets::new(state, &self.pools, &self.broken_paths), now, unix_ms);
+    }
+
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
         self.look_for_outages(state, now);
@@ -334,10 +351,8 @@ impl HeartbeatTable {
         let targets = Targets::new(state, &self.pools, &self.broken_paths);
         let mut planned = Vec::new();
         for id in self.worklist.round_robin(self.cursor.take()) {
-            planned.push((
-                id,
-                state.volumes.get(&id).and_then(|it| replace::step(it, &gone, &targets)),
-            ));
+            let step = |volume| replace::step(volume, &self.gone_for(volume, &gone), &targets);
+            planned.push((id, state.volumes.get(&id).and_then(step)));
             if planned.len() >= ROUND_VOLUMES || targets.compared() >= ROUND_POOLS {
                 self.cursor = Some(id);
                 break;
@@ -358,7 +373,7 @@ impl HeartbeatTable {
         self.worklist.follow(state, now);
         let Some(volume) = state.volumes.get(&action.volume()) else { return false };
         let targets = self.targets(state);
-        match replace::step(volume, &self.gone_pools(state), &targets) {
+        match replace::step(volume, &self.gone_for(volume, &self.gone_pools(state)), &targets) {
             None => self.rebalancer.confirms(action, &targets, &self.worklist, now),
             Some(step) => {
                 let waited = self.waiting.get(&volume.volume).copied();

@@ -12,6 +12,7 @@ pub mod capacity;
 pub mod catalog;
 pub mod fence;
 pub mod group;
+pub mod jobs;
 pub mod leader;
 pub mod liveness;
 pub mod membership;

@@ -77,6 +77,7 @@ const CONTROLLER: &[&str] = &[
     "RecordAction",
     "RecordBackup",
     "RecordBinding",
+    "ReportJobs",
     "ResizeDevice",
     "RevertVolume",
     "SetPoolMode",
@@ -195,7 +196,7 @@ mod tests {
         ];
         // An x means allowed; the columns follow `all`.
         for (wanted, service, calls) in [
-            ("x-------", "Peer", "Raft Propose Heartbeat AwaitBarrier"),
+            ("x-------", "Peer", "Raft Propose Heartbeat AwaitBarrier ClaimIdentity"),
             ("x-------", "Peer", "TakeSnapshot FinishRevert RebuildOffline YieldVolume"),
             ("xxxxx---", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
             ("xxxxx---", "Control", "ListVolumes GetAttachment GetSnapshot ListSnapshots"),
@@ -206,7 +207,7 @@ mod tests {
             ("xxx---x-", "Snapshots", "ListRanges"),
             ("xx----x-", "Transfer", "DescribeSnapshot ReadSnapshot"),
             ("xx-----x", "Transfer", "RestoreVolume"),
-            ("xxx-----", "Transfer", "RecordBackup"),
+            ("xxx-----", "Transfer", "RecordBackup ReportJobs"),
             ("xxxxx---", "Snapshots", "GetGroupSnapshot"),
             ("xxx-----", "Control", "ResizeDevice MoveReplica RecordAction RecordBinding"),
             (

@@ -1,5 +1,6 @@
 //! Sends this node's heartbeats to the Raft leader.
 
+use super::job_reports;
 use super::node::Node;
 use client::api::{HeartbeatRequest, HeartbeatResponse, SpaceVersion, VolumeSpace};
 use core::sync::atomic::Ordering;
@@ -7,6 +8,7 @@ use core::time::Duration;
 use futures::future::join_all;
 use hostio::clock::until_next;
 use policy::capacity::{NodePools, Pool};
+use policy::jobs;
 use policy::liveness::HEARTBEAT_INTERVAL;
 use policy::usage::{Report, Reporter};
 use std::sync::Arc;
@@ -81,6 +83,7 @@ pub(super) async fn run(node: Arc<Node>) {
             let (table, here) = (&node.heartbeats, node.config.node);
             let usage_accepted = table.record(node.info(), usage, &node.broken_paths.borrow());
             table.note_failed(here, node.attachments.failed());
+            table.record_jobs(jobs::Reporter::Node(here), job_reports::parse(&node.jobs.current()));
             Ok(HeartbeatResponse {
                 usage_accepted,
                 ..table.volume_space(&node.meta.state(), here, space_version)
@@ -108,6 +111,9 @@ pub(super) async fn run(node: Arc<Node>) {
             delivered = None;
             continue;
         }
+        if let Err(error) = &answer {
+            node.identities.observe(error);
+        }
         match &answer {
             Ok(answer) if answer.was_down => {
                 tracing::warn!(node = %node.config.node, "the leader had marked this node down; it is now up again");
@@ -130,6 +136,7 @@ fn request(node: &Node, usage: &Report, space_version: Option<SpaceVersion>) -> 
     HeartbeatRequest {
         digest_index,
         digest,
+        jobs: node.jobs.current(),
         cluster_id: node.config.cluster.to_string(),
         node: node.config.node.0,
         info: metadata::encode(&node.info()).unwrap_or_default(),

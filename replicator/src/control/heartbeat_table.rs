@@ -6,6 +6,7 @@ use client::api::{BrokenPath, HeartbeatResponse, SpaceVersion, VolumeSpace};
 use core::time::Duration;
 use metadata::placement::Free;
 use metadata::{Location, NodeInfo, State};
+use policy::jobs::{Reporter, Reports, Stalled};
 use policy::leader::{Key, Step};
 use policy::liveness::Monitor;
 use policy::rebalance::Rebalancer;
@@ -85,6 +86,24 @@ impl Heartbeats {
 
     pub(super) fn blocked_rebuilds(&self, state: &State) -> BTreeMap<VolumeId, String> {
         self.inner().blocked_rebuilds(state, hostio::clock::boottime())
+    }
+
+    pub(super) fn record_jobs(&self, reporter: Reporter, reports: Reports) {
+        self.inner().jobs.record(reporter, reports, hostio::clock::boottime());
+    }
+
+    /// See [`policy::jobs::Jobs::record_step`].
+    pub(super) fn record_step(&self, volume: VolumeId, error: Option<String>) {
+        self.inner().jobs.record_step(volume, error, hostio::clock::boottime());
+    }
+
+    pub(super) fn look_at_jobs(&self, state: &State) {
+        self.inner().look_at_jobs(state, hostio::clock::boottime(), hostio::clock::unix_ms());
+    }
+
+    pub(super) fn stalled_jobs(&self, state: &State) -> Vec<Stalled> {
+        let table = self.inner();
+        table.jobs.stalled(&table.targets(state))
     }
 
     /// See [`policy::leader::HeartbeatTable::pending`].

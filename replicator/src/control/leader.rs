@@ -213,26 +213,31 @@ async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
 /// Asks node `at` to start rebuilding the replicas of a detached volume.
 async fn rebuild_offline(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
     let asked = super::snapshots::request_rebuild(node, volume, at);
-    answered(volume, at, "the offline rebuild did not start", asked).await
+    answered(node, volume, at, "the offline rebuild did not start", asked).await
 }
 
 /// Asks node `at` to revert a volume.
 async fn revert(node: &Arc<Node>, volume: VolumeId, at: NodeId) -> Ended {
     tracing::info!(%volume, node = %at, "asking the node to revert a volume");
     let asked = super::snapshots::request_revert(node, volume, at);
-    answered(volume, at, "the volume was not reverted", asked).await
+    answered(node, volume, at, "the volume was not reverted", asked).await
 }
 
 /// Awaits a background request to node `at`, and logs `refused` if it fails.
 async fn answered(
+    node: &Node,
     volume: VolumeId,
     at: NodeId,
     refused: &str,
     asked: impl Future<Output = Result<(), Status>>,
 ) -> Ended {
     match timeout(REQUEST_TIMEOUT, asked).await {
-        Ok(Ok(())) => Ended::Done,
+        Ok(Ok(())) => {
+            node.heartbeats.record_step(volume, None);
+            Ended::Done
+        }
         Ok(Err(status)) => {
+            node.heartbeats.record_step(volume, Some(format!("{refused}: {}", status.message())));
             tracing::warn!(%volume, node = %at, error = status.message(), "{refused}");
             Ended::Refused
         }

@@ -23,7 +23,10 @@ mod free_space;
 mod grants;
 mod heartbeat;
 mod heartbeat_table;
+mod identity;
 mod isr;
+mod job_reports;
+mod jobs;
 mod keys;
 mod leader;
 mod leader_transfer;
@@ -61,6 +64,7 @@ pub use device::FdStoreLink;
 pub use disks::{DiskError, Disks};
 pub use events::Events;
 pub use heartbeat_table::Heartbeats;
+pub use identity::{Duplicate, Identities};
 pub use propose::Proposer;
 pub use server::{ListenError, listen_tcp, listen_unix};
 
@@ -173,6 +177,9 @@ pub enum RunError {
     NoPool(String),
     #[error(transparent)]
     Version(#[from] metadata::UnsupportedVersion),
+    /// This node is running elsewhere (R34).
+    #[error(transparent)]
+    Duplicate(#[from] Duplicate),
     /// A task of the control plane panicked.
     #[error("a control plane task panicked: {0}")]
     Panicked(String),
@@ -231,12 +238,15 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         disks,
         proposer: Proposer::new(
             config.node,
-            client_of(Vec::new(), config.cluster, credentials.clone()),
+            client_of(Vec::new(), config.cluster, credentials.clone())
+                .as_node(config.node, config.control_address),
             meta.clone(),
             config.peers.clone(),
         ),
         transport,
+        identities: Identities::new(&config, credentials.clone()),
         heartbeats: Heartbeats::default(),
+        jobs: job_reports::JobReports::default(),
         volume_space: volume_space::VolumeSpaces::default(),
         events: Events::new(config.node),
         attachments: Attachments::default(),
@@ -257,6 +267,10 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         config,
         credentials: credentials.clone(),
     });
+
+    if let Some(record) = own_record(&node).await {
+        node.identities.check_move(&record).await?;
+    }
 
     if let Some(CrashReason { unix_ms, reason }) = parts.former {
         let message = format!("the daemon aborted: {reason}");
@@ -285,6 +299,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     }
     tasks.spawn(heartbeat::run(Arc::clone(&node)));
     tasks.spawn(leader::run(Arc::clone(&node), parts.watchdog.watch("leader", OnHang::Exit)));
+    tasks.spawn(jobs::run(Arc::clone(&node)));
     tasks.spawn(digest::run(Arc::clone(&node)));
     tasks.spawn(path_check::run(Arc::clone(&node)));
     tasks.spawn(pool_tasks::run(Arc::clone(&node)));
@@ -356,6 +371,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         result = &mut serving => result.map_err(RunError::from),
         () = &mut data_ended => Err(RunError::DataEnded),
         reason = panicked(&mut tasks) => Err(RunError::Panicked(reason)),
+        duplicate = node.identities.refused() => Err(duplicate.into()),
         wrong = reopen::guard(&node) => Err(wrong.into()),
         error = reopen::never_had_pool(&node) => Err(RunError::NoPool(error)),
         reason = node.meta.stopped() => {
@@ -364,6 +380,15 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     };
     node.transport.stop();
     result
+}
+
+/// This node's record. A node that has lost its Raft log finds it in the catalog of a pool.
+async fn own_record(node: &Node) -> Option<metadata::Node> {
+    let here = node.config.node;
+    if let Some(record) = node.meta.state().nodes.get(&here) {
+        return Some(record.clone());
+    }
+    catalog::newest(node).await?.nodes.remove(&here)
 }
 
 /// Completes with the panic message when one of `tasks` panics.

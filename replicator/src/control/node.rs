@@ -9,6 +9,8 @@ use super::events::Events;
 use super::filesystems::Filesystems;
 use super::free_space::FreeSpace;
 use super::heartbeat_table::Heartbeats;
+use super::identity::Identities;
+use super::job_reports::JobReports;
 use super::propose::Proposer;
 use super::snapshot_names::InFlight;
 use super::transport::Transport;
@@ -40,7 +42,9 @@ pub struct Node {
     pub(super) data: DataHandle,
     pub(super) proposer: Proposer,
     pub(super) transport: Transport,
+    pub(super) identities: Identities,
     pub(super) heartbeats: Heartbeats,
+    pub(super) jobs: JobReports,
     pub(super) volume_space: volume_space::VolumeSpaces,
     pub(super) events: Events,
     pub(super) attachments: Attachments,

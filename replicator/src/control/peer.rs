@@ -3,17 +3,17 @@
 use super::authorization::Caller;
 use super::node::Node;
 use super::status::{invalid, not_leader, propose_status};
-use super::{attach, recovery};
+use super::{attach, job_reports, recovery};
 use crate::meta::MetaHandle;
 use client::api::peer_server::Peer;
 use client::api::{
-    AwaitBarrierRequest, AwaitBarrierResponse, FinishRevertRequest, FinishRevertResponse,
-    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, Notice,
-    ProposeRequest, ProposeResponse, RaftMessage, RaftResponse, RebuildOfflineRequest,
-    RebuildOfflineResponse, RejoinRequest, RejoinResponse, TakeSnapshotRequest,
-    TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, ClaimIdentityRequest, ClaimIdentityResponse,
+    FinishRevertRequest, FinishRevertResponse, GetInventoryRequest, GetInventoryResponse,
+    HeartbeatRequest, HeartbeatResponse, Notice, ProposeRequest, ProposeResponse, RaftMessage,
+    RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
+    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
-use client::{CLUSTER, GENERATION};
+use client::{CLUSTER, GENERATION, SENDER};
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
@@ -21,6 +21,7 @@ use credentials::Subject;
 use engine::Barrier;
 use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
+use policy::jobs::Reporter;
 use policy::upgrade::Digest;
 use policy::usage::Report;
 use std::sync::Arc;
@@ -91,6 +92,15 @@ impl PeerService {
         Err(self.deny(subject, what, &detail))
     }
 
+    /// Sends this node's Raft messages for `node` to `address` from now on, unless the caller is a
+    /// duplicate of that node (R34).
+    async fn locate(&self, node: NodeId, address: &str) -> Result<(), Status> {
+        let Ok(address) = address.parse() else { return Ok(()) };
+        self.0.identities.admit(&self.0.meta, node, address).await?;
+        self.0.transport.set_peer(node, address);
+        Ok(())
+    }
+
     fn failed(&self, error: &ProposeError) -> Status {
         propose_status(error, &self.0.meta.state(), self.0.config.node)
     }
@@ -145,11 +155,8 @@ impl Peer for PeerService {
             self.speaks_for(caller, from)?;
             // The stream may be older than the removal.
             check_not_removed(&self.0.meta.state(), from)?;
-            if let Ok(address) = from_address.parse::<SocketAddr>() {
-                // The sender's own address is authoritative: its record can only be updated once
-                // there is a leader.
-                self.0.transport.set_peer(from, address);
-            }
+            // The sender's record can only be updated once there is a leader.
+            self.locate(from, &from_address).await?;
             // Raft trusts the sender that is named inside the message.
             if let Some(inside) = metadata::sender_of(&message) {
                 self.speaks_for(caller, inside)?;
@@ -179,17 +186,16 @@ impl Peer for PeerService {
         let broken_paths = request.broken_paths.clone();
         let digest = Digest { applied: request.digest_index, hash: request.digest };
         let known_space = request.space_version;
+        let jobs = job_reports::parse(&request.jobs);
         let (info, usage) = parse_heartbeat(request)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
-        if let Ok(address) = info.control_address.parse::<SocketAddr>() {
-            // A learner initiates no Raft messages, so this is the only source of its current
-            // address.
-            self.0.transport.set_peer(node, address);
-        }
+        // A learner initiates no Raft messages, so this is the only source of its current address.
+        self.locate(node, &info.control_address).await?;
         let was_down = self.0.meta.state().is_down(node);
         let usage_accepted = self.0.heartbeats.record(info, usage, &broken_paths);
         self.0.heartbeats.note_failed(node, failed);
+        self.0.heartbeats.record_jobs(Reporter::Node(node), jobs);
         super::digest::compare(&self.0, node, digest);
         if !absence.is_zero() {
             tracing::info!(%node, ?absence, "a node is restarting");
@@ -206,6 +212,10 @@ impl Peer for PeerService {
     ) -> Result<Response<ProposeResponse>, Status> {
         self.lead()?;
         let caller = caller(&request);
+        if let Some((node, address)) = sender(&request) {
+            self.speaks_for(caller, node)?;
+            self.0.identities.admit(&self.0.meta, node, address).await?;
+        }
         let bytes = request.into_inner().command;
         // Decoding skips the fields of a later release, without which the command would do something else (R33).
         let complete =
@@ -233,13 +243,23 @@ impl Peer for PeerService {
             .map_err(|error| invalid("info", error, "a node's description of this version"))?;
         self.speaks_for(caller, info.node)?;
         check_not_removed(&self.0.meta.state(), info.node)?;
-        if let Ok(address) = info.control_address.parse() {
-            // If no node has a log, this is how a forced recovery finds the caller.
-            self.0.transport.set_peer(info.node, address);
-        }
+        // If no node has a log, this is how a forced recovery finds the caller.
+        self.locate(info.node, &info.control_address).await?;
         self.lead()?;
         let state = recovery::admit(&self.0, info, &request).await?;
         Ok(Response::new(RejoinResponse { state: encoded(&*state)? }))
+    }
+
+    async fn claim_identity(
+        &self,
+        request: Request<ClaimIdentityRequest>,
+    ) -> Result<Response<ClaimIdentityResponse>, Status> {
+        let ClaimIdentityRequest { node, control_address } = request.into_inner();
+        let address = control_address
+            .parse()
+            .map_err(|_| invalid("control_address", &control_address, "IP:PORT"))?;
+        self.0.identities.defend(NodeId(node), address)?;
+        Ok(Response::new(ClaimIdentityResponse {}))
     }
 
     async fn get_inventory(
@@ -306,6 +326,12 @@ fn encoded(value: &impl serde::Serialize) -> Result<Vec<u8>, Status> {
 
 fn caller<T>(request: &Request<T>) -> Caller {
     request.extensions().get().copied().unwrap_or(Caller::Unauthenticated)
+}
+
+/// The node that makes a call, and its control address. Release 0.3.0 does not send them.
+fn sender<T>(request: &Request<T>) -> Option<(NodeId, SocketAddr)> {
+    let (node, address) = request.metadata().get(SENDER)?.to_str().ok()?.split_once('@')?;
+    Some((NodeId(node.parse().ok()?), address.parse().ok()?))
 }
 
 /// Rejects a removed node. If it returned with its old data, it would take the leader's response as

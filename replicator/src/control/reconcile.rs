@@ -123,6 +123,10 @@ async fn carry_out(node: &Arc<Node>, disk: &Arc<Disk>, task: Task) -> Ended {
         None => Ok(()),
     };
     let replica = task.replica();
+    node.jobs.record_task(
+        replica,
+        done.as_ref().err().map(|error| format!("{}: {error}", node.config.name)),
+    );
     let report = match task.report(&done) {
         Report::Propose(Command::ReplicaAhead { found, .. }) => {
             // The history that the metadata lack may include the volume's key.

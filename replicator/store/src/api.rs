@@ -268,6 +268,10 @@ pub struct PoolStats {
     pub bad_extents: u64,
     /// Redirect extents that have not been merged yet.
     pub redirect_extents: u64,
+    /// Extents merged since the pool was opened.
+    pub merged_extents: u64,
+    /// Why the disk could not be read for a merge, until a merge succeeds.
+    pub merge_errno: Option<i32>,
     /// Extents with blocks that were neither written nor zeroed.
     pub sparse_extents: u64,
     /// Sum of the replicas' sizes in bytes.

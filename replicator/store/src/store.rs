@@ -236,6 +236,6 @@ impl Store {
 
     #[must_use]
     pub fn stats(&self) -> PoolStats {
-        PoolStats { flushes: self.service.flushes(), ..self.pool.stats() }
+        self.service.stats(self.pool.stats())
     }
 }

@@ -9,6 +9,7 @@ use replicator::config::{Config, PeerSetting, Settings};
 use replicator::daemon::{self, DaemonError};
 use std::net::TcpListener;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -45,6 +46,25 @@ pub struct Node {
 }
 
 impl Node {
+    /// Copies the data directory and the pool, as a snapshot of the machine would, and gives the
+    /// copy other addresses. The daemon must not be writing.
+    pub fn copy(&self) -> Self {
+        let home = self.socket.parent().unwrap();
+        let new_home = home.with_extension("copy");
+        let copied = Command::new("cp").arg("-a").arg(home).arg(&new_home).status().unwrap();
+        assert!(copied.success());
+        let [control, data] = addresses();
+        let socket = new_home.join("c.sock");
+        let mut settings = Settings {
+            data_dir: Some(new_home.join("data")),
+            control_socket: Some(socket.clone()),
+            pool: Some(new_home.join("pool")),
+            ..self.settings.clone()
+        };
+        move_to(&mut settings, [control, data]);
+        Self { settings, socket, running: None }
+    }
+
     /// Starts the daemon on its own runtime, so that [`Self::kill`] can end all its tasks at once.
     pub fn start(&mut self) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
@@ -121,6 +141,17 @@ pub fn addresses() -> [String; 2] {
             }
         }
     })
+}
+
+/// Changes a node's addresses in its own configuration only.
+pub fn move_to(settings: &mut Settings, [control, data]: [String; 2]) {
+    for peer in settings.peers.iter_mut().flatten() {
+        if Some(peer.node) == settings.node {
+            peer.control_address.clone_from(&control);
+        }
+    }
+    settings.control_address = Some(control);
+    settings.data_address = Some(data);
 }
 
 impl Cluster {

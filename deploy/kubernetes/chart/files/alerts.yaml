@@ -43,15 +43,13 @@ groups:
     annotations:
       summary: Volume {{ $labels.volume }} has fewer in-sync replicas than desired.
       description: See `holdfast status`. If no replica is being rebuilt, bring back the node that is down or add a node with free space.
-  - alert: HoldfastResyncStalled
-    expr: |
-      max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_resync_remaining_bytes) > 0
-      and max by (volume, namespace, persistentvolumeclaim) (changes(holdfast_volume_resync_remaining_bytes[10m])) == 0
-    for: 5m
+  - alert: HoldfastJobStalled
+    expr: max by (kind, subject) (holdfast_job_stalled_seconds)
+    for: 10m
     labels: {severity: warning}
     annotations:
-      summary: A resync of volume {{ $labels.volume }} is making no progress.
-      description: Check the pool and the disk of the target node.
+      summary: The {{ $labels.kind }} of {{ $labels.subject }} is making no progress.
+      description: Run `holdfast status` to see its last error.
   - alert: HoldfastDataPathBroken
     expr: max by (node, peer, cause) (holdfast_data_path_fault) == 1
     for: 1m

@@ -226,7 +226,7 @@ fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply
         WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
         // A replica that refuses a job or a snapshot, for example for lack of space, is still in
         // sync.
-        _ => matches!(purpose, Purpose::Job(_) | Purpose::Snapshot { .. }),
+        _ => matches!(purpose, Purpose::Job(_) | Purpose::Snapshot { .. } | Purpose::ReadBack(_)),
     };
     let (fatal, outcome) = match reply {
         Reply::Failed(error) => {
@@ -256,6 +256,7 @@ fn fenced(bus: &mut impl Bus, sealed: Epoch) {
 /// Enters the final `phase`: completes all requests with `error` and closes all links.
 fn end(bus: &mut impl Bus, phase: Phase, error: IoError) {
     bus.enter(phase);
+    bus.fail_older_images();
     for (_, req) in take(&mut bus.in_flight).iter() {
         if let Some(io) = req.io().filter(|_| !req.is_completed()) {
             bus.complete(io.requester, Err(error));

@@ -1,9 +1,11 @@
 //! The links to the members, the seal that starts each link (R3), and the leases that replies grant
 //! (R8).
 
+use super::event::{Answer, Outcome};
 use super::mask::Mask;
 use super::member::{Link, Member};
 use super::purpose::Purpose;
+use super::recent::Content;
 use super::state::Core;
 use super::unverified::Unverified;
 use crate::api::{LinkId, Output};
@@ -62,8 +64,71 @@ impl Core {
         self.send_to(index, Purpose::Seal, Request::Seal);
     }
 
-    /// Evaluates a member's reply to the seal. Returns `None` if its link has been closed since.
-    pub fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
+    /// Evaluates a member's reply to the seal. Returns `None` if its link has been closed since, or
+    /// if the verdict is left to [`Self::read_back_answered`].
+    pub fn seal_answered(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
+        let member = &self.members[index];
+        member.link_id()?;
+        let Some(before) = member.info else { return self.admit(index, info) };
+        if info.last_closed < before.last_closed {
+            let (found, known) = (info.last_closed, before.last_closed);
+            let evidence = format!(
+                "its last closed era is epoch {}, era {}, but it had reached epoch {}, era {}",
+                found.epoch, found.era.0, known.epoch, known.era.0
+            );
+            return Some(self.reject_older_image(index, &evidence));
+        }
+        let ranges = member.recent.to_read_back(before.boot != info.boot);
+        if ranges.is_empty() || member.stale {
+            return self.admit(index, info);
+        }
+        self.members[index].read_back = Some((info, ranges.len()));
+        for range in ranges {
+            let read = Request::Read { offset: range.offset, len: range.len as u32 };
+            self.send_to(index, Purpose::ReadBack(range.content), read);
+        }
+        None
+    }
+
+    /// Evaluates the answer to one of the reads that follow a seal, and gives the verdict once it is
+    /// certain. A range that the member cannot read proves nothing, and is left to the repair.
+    pub fn read_back_answered(&mut self, expected: Content, answer: &Answer) -> Option<Admission> {
+        let now = self.now();
+        let member = &mut self.members[answer.member];
+        let Link::Sealing { since, .. } = &mut member.link else { return None };
+        match &answer.outcome {
+            Outcome::Disconnected => return None,
+            Outcome::Replied(Reply::Data { data, .. }) if !expected.matches(data) => {
+                let evidence = "it lacks a write that it had confirmed";
+                return Some(self.reject_older_image(answer.member, evidence));
+            }
+            Outcome::Replied(_) | Outcome::Refused(_) => *since = now,
+        }
+        let (info, unanswered) = member.read_back.take()?;
+        if unanswered > 1 {
+            member.read_back = Some((info, unanswered - 1));
+            return None;
+        }
+        self.admit(answer.member, info)
+    }
+
+    /// Fails a member that is an older image, if the volume can continue without it. Otherwise the
+    /// engine keeps reconnecting, because the right data may return (R11).
+    fn reject_older_image(&mut self, index: usize, evidence: &str) -> Admission {
+        let reason = format!("the replica is an older image: {evidence}");
+        let is_needed = self.members[index].in_sync()
+            && !self.is_attaching()
+            && self.which(Member::is_source).is_empty();
+        if is_needed {
+            self.members[index].older_image = Some(reason);
+        } else {
+            self.set_broken(index, reason, true);
+        }
+        Admission::Rejected("the replica is an older image")
+    }
+
+    /// Brings up the link of a member that is not an older image.
+    fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
         let (size, attaching) = (self.config().size, self.is_attaching());
         let member = &mut self.members[index];
         let id = member.link_id()?;
@@ -72,17 +137,10 @@ impl Core {
         (member.stalled_since, member.late_since) = (None, None);
         member.unverified =
             if info.unverified { Unverified::Unlisted } else { Unverified::default() };
+        member.older_image = None;
         let before = member.info.replace(info);
-        if let Some(before) = before
-            && info.last_closed < before.last_closed
-        {
-            let (found, known) = (info.last_closed, before.last_closed);
-            let reason = format!(
-                "the replica is an older image: its last closed era is epoch {}, era {}, but it had reached epoch {}, era {}",
-                found.epoch, found.era.0, known.epoch, known.era.0
-            );
-            self.set_broken(index, reason, true);
-            return Some(Admission::Rejected("the replica failed"));
+        if before.is_some_and(|before| before.boot != info.boot) {
+            member.recent.rebooted();
         }
         // During the attach, `lifecycle::attach` judges the members by their seal replies alone.
         let counts = member.is_required() && !attaching;
@@ -138,6 +196,7 @@ impl Core {
         reply: &Reply,
     ) -> Option<Purpose> {
         let now = self.now();
+        let next_seq = self.next_seq();
         let member = &mut self.members[index];
         member.heard = now;
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
@@ -149,9 +208,15 @@ impl Core {
             let late = now.since(req.sent()) >= LEASE_ENGINE;
             member.late_since = late.then(|| member.late_since.unwrap_or(now));
         }
+        if matches!(reply, Reply::Done)
+            && matches!(req.purpose(), Purpose::Foreground(_) | Purpose::EraFlush)
+            && member.is_required()
+        {
+            member.recent.completed(seq, req.request(), next_seq);
+        }
         // The reply to a seal grants no lease, because it may have waited long for an earlier
-        // engine's lease to expire.
-        if !matches!(reply, Reply::Failed(_)) && !matches!(req.purpose(), Purpose::Seal) {
+        // engine's lease to expire. Nor does a replica that may yet turn out to be an older image.
+        if !matches!(reply, Reply::Failed(_)) && !req.purpose().precedes_admission() {
             member.lease = member.lease.max(req.sent().after(LEASE_ENGINE));
         }
         Some(req.purpose())

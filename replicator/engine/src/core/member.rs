@@ -1,6 +1,7 @@
 //! The engine's view of one replica: its link, its replication state and its lease.
 
 use super::deferred::Deferred;
+use super::recent::RecentChanges;
 use super::unverified::Unverified;
 use crate::api::{LinkId, MemberSpec};
 use types::{InSync, Instant};
@@ -16,7 +17,7 @@ pub enum Link {
         id: LinkId,
         since: Instant,
     },
-    /// Connected, and waiting for the reply to `Seal`.
+    /// Connected, and waiting for the reply to `Seal`, or for the reads that follow it.
     Sealing {
         id: LinkId,
         since: Instant,
@@ -97,6 +98,9 @@ pub struct Member {
     pub silent: bool,
     /// It has reported a permanent failure (R11).
     pub broken: bool,
+    /// Why the data that last answered in its place are an older image, while the engine waits for
+    /// the right data because it has no other member (R11).
+    pub older_image: Option<String>,
     /// Raft has removed the replica (R27). Once it is no longer required, it gets no link and its
     /// index may be reused.
     pub removed: bool,
@@ -104,6 +108,10 @@ pub struct Member {
     /// Up to which total demand of all writes it has reported free space.
     pub(super) space_limit: u64,
     pub(super) deferred: Deferred,
+    /// Empty unless the member is required.
+    pub(super) recent: RecentChanges,
+    /// The reply to its last seal, and how many of the reads that follow it are unanswered.
+    pub(super) read_back: Option<(SealInfo, usize)>,
 }
 
 impl Member {
@@ -126,10 +134,13 @@ impl Member {
             late_since: None,
             silent: false,
             broken: false,
+            older_image: None,
             removed: false,
             unverified: Unverified::default(),
             space_limit: 0,
             deferred: Deferred::default(),
+            recent: RecentChanges::default(),
+            read_back: None,
         }
     }
 

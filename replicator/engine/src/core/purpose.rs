@@ -1,5 +1,6 @@
 //! Labels that route a reply, a result or a lock grant back to the part that is waiting for it.
 
+use super::recent::Content;
 use types::IoId;
 
 /// The recipient of the result of a read, write or flush.
@@ -90,6 +91,8 @@ pub enum StopStep {
 pub enum Purpose {
     Foreground(Io),
     Seal,
+    /// Checks that a member which has just been sealed still has a change that it confirmed (R11).
+    ReadBack(Content),
     Ping,
     /// Gives an idle disk some work, so that its stall would be reported.
     DiskProbe,
@@ -126,6 +129,11 @@ pub enum Purpose {
 }
 
 impl Purpose {
+    /// Whether the request is sent before its link is up.
+    pub fn precedes_admission(self) -> bool {
+        matches!(self, Self::Seal | Self::ReadBack(_))
+    }
+
     /// Whether the request may yield to others (R21). A repair may not, because a read waits for it.
     pub fn is_background(self) -> bool {
         matches!(self, Self::Job(Job::Copy(_) | Job::Scan(_)))

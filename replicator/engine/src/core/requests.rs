@@ -73,7 +73,7 @@ impl Core {
         req.set_era(self.eras.launched());
         req.launch(now, waiting, extra);
         self.unreplicated.launched(req.request());
-        send(seq, req, waiting.with(extra), &self.members, &mut self.out);
+        send(seq, req, waiting.with(extra), &mut self.members, &mut self.out);
         true
     }
 
@@ -91,7 +91,7 @@ impl Core {
         let now = self.now();
         let Some(req) = self.in_flight.get_mut(seq) else { return };
         req.launch(now, to, Mask::default());
-        send(seq, req, to, &self.members, &mut self.out);
+        send(seq, req, to, &mut self.members, &mut self.out);
     }
 
     /// Sends request `seq` to `member` again. No reply to the earlier copy may be outstanding.
@@ -99,7 +99,7 @@ impl Core {
         let now = self.now();
         let Some(req) = self.in_flight.get_mut(seq) else { return };
         req.mark_resent(now);
-        send(seq, req, Mask::one(member), &self.members, &mut self.out);
+        send(seq, req, Mask::one(member), &mut self.members, &mut self.out);
     }
 
     /// Builds the answer of `member` to an internal request, and removes the request if that answer
@@ -178,13 +178,16 @@ impl Core {
     }
 }
 
-/// Sends a request on the links that are up; only a seal may be sent earlier. The other members get
-/// it when they are admitted.
-fn send(seq: u64, req: &InFlightRequest, to: Mask, members: &[Member], out: &mut Outputs) {
-    let early = matches!(req.purpose(), Purpose::Seal);
+/// Sends a request on the links that are up; only a seal and its reads may be sent earlier. The
+/// other members get it when they are admitted.
+fn send(seq: u64, req: &InFlightRequest, to: Mask, members: &mut [Member], out: &mut Outputs) {
+    let early = req.purpose().precedes_admission();
     for index in to.iter() {
-        let member = members.get(index).filter(|member| early || member.is_up());
-        if let Some(link) = member.and_then(Member::link_id) {
+        if let Some(member) = members.get_mut(index)
+            && let Some(link) = member.link_id()
+            && (early || member.is_up())
+        {
+            member.recent.sent(req.request());
             out.emit(Output::Send {
                 link,
                 seq,

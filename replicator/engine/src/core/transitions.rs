@@ -12,6 +12,7 @@ use super::deferred::Deferred;
 use super::links::RECONNECT_BACKOFF;
 use super::mask::{MAX_MEMBERS, Mask};
 use super::member::{Join, Lacks, Member, MemberState};
+use super::recent::RecentChanges;
 use super::state::{Core, Proposal};
 use super::unverified::Unverified;
 use crate::api::{IsrChange, MemberSpec, Output};
@@ -187,12 +188,25 @@ impl Core {
         member.state = if member.broken { MemberState::Failed } else { MemberState::OutOfSync };
         member.stale = false;
         member.deferred = Deferred::default();
+        // The resync that it now needs also corrects an older image.
+        member.recent = RecentChanges::default();
+        member.older_image = None;
     }
 
     pub(super) fn set_stale(&mut self, index: usize) {
         let member = &mut self.members[index];
         member.stale |= member.is_required();
         member.only_rebooted = false;
+    }
+
+    /// Fails the members whose right data have not returned, when the engine ends. The next engine
+    /// could not tell that they are older images (R11).
+    pub(super) fn fail_older_images(&mut self) {
+        for index in 0..self.members.len() {
+            if let Some(reason) = self.members[index].older_image.take() {
+                self.set_broken(index, reason, true);
+            }
+        }
     }
 
     pub(super) fn set_broken(&mut self, index: usize, reason: String, rolled_back: bool) {

@@ -103,9 +103,11 @@ pub fn pause(core: &Core) -> Option<Pause> {
     }
     let waited = waiting_io(core).map(|req| core.waited(req.arrived())).max()?;
     let nodes = |members: Mask| members.iter().map(|index| core.member(index).spec.node).collect();
+    let older = core.which(|m| m.older_image.is_some());
     (waited >= PAUSE_THRESHOLD).then(|| Pause {
         waited,
-        unreachable: nodes(unreachable),
+        unreachable: nodes(unreachable.without(older)),
+        older: nodes(older),
         stalled: nodes(stalled),
     })
 }

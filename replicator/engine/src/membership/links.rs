@@ -3,7 +3,8 @@
 
 use crate::api::LinkId;
 use crate::core::{
-    Admission, Answer, Bus, Core, Event, Link, Member, MemberState, Outcome, Phase, StopStep,
+    Admission, Answer, Bus, Content, Core, Event, Link, Member, MemberState, Outcome, Phase,
+    StopStep,
 };
 use core::time::Duration;
 use types::LEASE;
@@ -74,7 +75,17 @@ fn needs_link(member: &Member, phase: &Phase) -> bool {
 
 pub fn seal_answered(bus: &mut impl Bus, Answer { member, outcome, .. }: Answer) {
     let Outcome::Replied(Reply::Sealed(info)) = outcome else { return };
-    match bus.admit(member, info) {
+    let admission = bus.seal_answered(member, info);
+    conclude(bus, member, admission);
+}
+
+pub fn read_back_answered(bus: &mut impl Bus, expected: Content, answer: &Answer) {
+    let admission = bus.read_back_answered(expected, answer);
+    conclude(bus, answer.member, admission);
+}
+
+fn conclude(bus: &mut impl Bus, member: usize, admission: Option<Admission>) {
+    match admission {
         None | Some(Admission::Resumed) => {}
         Some(Admission::Idle) => bus.raise(Event::MemberSealed),
         Some(Admission::Rejected(why)) => bus.fail_link(member, why),

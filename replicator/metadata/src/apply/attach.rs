@@ -7,6 +7,7 @@ use crate::event::EventKind;
 use crate::node::NodeStatus;
 use crate::outcome::{Done, NotGrown, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, Replica, ReplicaState, State, Volume};
+use crate::version::ClusterVersion;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, InSync, IsrVersion, NodeId, ReplicaId, VolumeId};
@@ -203,10 +204,12 @@ impl Change {
         if !state.is_down(attached) {
             return Err(Refused::NotDown { node: attached });
         }
+        let version = state.version;
         let found = self.volume(state, volume)?;
         found.epoch = found.epoch.next();
         found.attachment = Attachment::Fenced { from: attached, sealed: None };
-        found.internal = false;
+        // The seal must know that the volume had no user.
+        found.internal &= version >= ClusterVersion::INTEGRITY;
         let outcome = granted(found);
         let about = Some((volume, found.epoch));
         let message = format!("node {attached} is down and was fenced at epoch {}", found.epoch);
@@ -238,8 +241,9 @@ impl Change {
         }
         let node = entry.node;
         let found = self.volume(state, volume)?;
-        // A deleted volume has no user whose next attach would end the fence.
-        found.attachment = if found.is_deleted() {
+        // Without a user, no next attach would end the fence.
+        let was_internal = core::mem::take(&mut found.internal);
+        found.attachment = if found.is_deleted() || was_internal {
             Attachment::Detached
         } else {
             Attachment::Fenced { from: attached, sealed: Some(replica) }

@@ -29,11 +29,18 @@ pub(super) fn explain(state: &State, status: &engine::Status) -> Option<String> 
         .unreachable
         .iter()
         .map(|node| format!("the replica on {} is unreachable", name(node)));
+    let older = pause.older.iter().map(|node| {
+        format!(
+            "the replica on {} is an older image that lacks confirmed writes, so bring back the \
+             original machine or disk",
+            name(node)
+        )
+    });
     let stalled =
         pause.stalled.iter().map(|node| format!("the disk of {} has stalled", name(node)));
     Some(format!(
         "I/O is paused: {}. It continues by itself, or fails after {} s",
-        unreachable.chain(stalled).collect::<Vec<_>>().join(", and "),
+        unreachable.chain(older).chain(stalled).collect::<Vec<_>>().join(", and "),
         status.io_timeout.as_secs()
     ))
 }

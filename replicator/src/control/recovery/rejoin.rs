@@ -58,7 +58,10 @@ async fn rejoin(node: &Node, reason: Suspension) -> Result<(), Status> {
     let addresses = known_addresses(node, &nodes).into_iter();
     let client = client_at(node, node.config.control_address, REJOIN_TIMEOUT);
     client.set_endpoints(addresses.map(|(_, at)| client::Endpoint::Tcp(at)).collect());
-    let answer = client.rejoin(request).await.map_err(|error| error.to_status())?;
+    let answer = client.rejoin(request).await.map_err(|error| {
+        node.identities.observe(&error);
+        error.to_status()
+    })?;
     Versions::SUPPORTED
         .check_encoded(&answer.state)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;

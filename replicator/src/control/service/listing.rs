@@ -2,6 +2,7 @@
 
 use super::ControlService;
 use super::volumes::is_shown;
+use crate::control::job_reports;
 use client::api::{self, ClusterView};
 use metadata::placement::is_stable;
 use metadata::{BackupTimes, Lifecycle, State, Volume};
@@ -57,6 +58,11 @@ impl ControlService {
             None => state.volumes.values().filter(is_shown).map(convert).collect(),
         };
         let backups = (view != ClusterView::Changes).then(|| backup_summary(state));
+        if view != ClusterView::Changes {
+            let stalled = heartbeats.stalled_jobs(state).into_iter();
+            response.stalled_jobs =
+                stalled.filter_map(|job| job_reports::describe(state, job)).collect();
+        }
         api::GetClusterResponse { volumes, backups, ..response }
     }
 

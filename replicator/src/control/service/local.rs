@@ -94,6 +94,7 @@ impl ControlService {
             orphans,
             stale_replicas,
             split_from: node.split_from.borrow().clone(),
+            duplicates: node.identities.duplicates(),
             node: node.config.node.0,
             name: node.config.name.clone(),
             cluster_id: node.config.cluster.to_string(),

@@ -9,17 +9,18 @@ use crate::control::authorization::Caller;
 use crate::control::export::{Export, send_regions};
 use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{invalid, refused_status};
-use crate::control::{attach, catalog, convert, keys};
+use crate::control::{attach, catalog, convert, job_reports, keys};
 use client::api::export_request::Source;
 use client::api::import_request::Part;
 use client::api::transfer_server::Transfer;
 use client::api::{
     DescribeSnapshotRequest, DescribeSnapshotResponse, ExportRequest, ExportResponse, ImageChunk,
     ImportRequest, Passphrases, ReadSnapshotRequest, RecordBackupRequest, RecordBackupResponse,
-    RestoreBegin, Volume,
+    ReportJobsRequest, ReportJobsResponse, RestoreBegin, Volume,
 };
 use encryption::Passphrase;
 use metadata::{Attachment, Command, Lifecycle, Refused, Restore, Snapshot, SnapshotState, State};
+use policy::jobs::Reporter;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -125,6 +126,13 @@ impl Transfer for ControlService {
         self.leader_state().await?;
         self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
         Ok(Response::new(RecordBackupResponse {}))
+    }
+
+    async fn report_jobs(&self, request: Request<ReportJobsRequest>) -> Answer<ReportJobsResponse> {
+        self.leader_state().await?;
+        let reports = job_reports::parse(&request.into_inner().jobs);
+        self.0.heartbeats.record_jobs(Reporter::Controller, reports);
+        Ok(Response::new(ReportJobsResponse {}))
     }
 
     async fn export_image(

@@ -3,11 +3,11 @@
 use super::*;
 use client::api::peer_server::{Peer, PeerServer};
 use client::api::{
-    AwaitBarrierRequest, AwaitBarrierResponse, FinishRevertRequest, FinishRevertResponse,
-    GetInventoryRequest, GetInventoryResponse, HeartbeatRequest, HeartbeatResponse, ProposeRequest,
-    ProposeResponse, RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest,
-    RejoinResponse, TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest,
-    YieldVolumeResponse,
+    AwaitBarrierRequest, AwaitBarrierResponse, ClaimIdentityRequest, ClaimIdentityResponse,
+    FinishRevertRequest, FinishRevertResponse, GetInventoryRequest, GetInventoryResponse,
+    HeartbeatRequest, HeartbeatResponse, ProposeRequest, ProposeResponse, RaftResponse,
+    RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
+    TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
@@ -84,6 +84,13 @@ impl Peer for Recorder {
         &self,
         _: Request<GetInventoryRequest>,
     ) -> Result<Response<GetInventoryResponse>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
+    async fn claim_identity(
+        &self,
+        _: Request<ClaimIdentityRequest>,
+    ) -> Result<Response<ClaimIdentityResponse>, Status> {
         Err(Status::unimplemented(""))
     }
 

@@ -24,7 +24,7 @@ use wire::{Reply, WireError};
 
 use super::salvage::Salvage;
 use super::sessions::Sessions;
-use crate::api::{Event, Output};
+use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{FamilyIndex, LogicalExtent, MAX_SPARSE, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::relocate;
 use crate::pool::{Demand, EIO, FamilyExtent, Pool};
@@ -85,6 +85,9 @@ pub(super) struct Merges {
     /// Requests that wait because holes are being filled.
     blocked: Vec<Key>,
     woken: VecDeque<Key>,
+    merged: u64,
+    /// See [`PoolStats::merge_errno`].
+    errno: Option<i32>,
 }
 
 /// The redirect extent, unless it was freed or merged.
@@ -119,6 +122,10 @@ fn has_backlog(pool: &Pool) -> bool {
 
 /// The interface to other requests.
 impl Merges {
+    pub(super) fn stats(&self, others: PoolStats) -> PoolStats {
+        PoolStats { merged_extents: self.merged, merge_errno: self.errno, ..others }
+    }
+
     pub(super) fn note_use(&mut self) {
         self.in_use = true;
     }
@@ -329,6 +336,7 @@ impl Merges {
                 // The whole disk is unreadable at the moment. That is not a failed write (R13), so
                 // waiting requests may be retried.
                 Err(errno) => {
+                    self.errno = Some(errno);
                     let reason = format!("cannot read snapshot data for a merge: errno {errno}");
                     self.refuse(pool, sessions, &WireError::Refused { reason }, out);
                     if self.round.is_empty() {
@@ -373,6 +381,8 @@ impl Merges {
             let confirmed = family.is_confirmed(&redirect);
             if confirmed {
                 pool.commit_merge(user(family, &redirect), &redirect);
+                self.merged += 1;
+                self.errno = None;
             }
             merge.stage = Stage::Filled;
             !confirmed

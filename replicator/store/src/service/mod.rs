@@ -35,7 +35,7 @@ use self::op::{Content, Op, OpKind, Scope};
 use self::sessions::{Caller, Sessions};
 use self::shutdown::ShutdownProgress;
 use self::streams::Streams;
-use crate::api::{Admin, Event, Input, Output};
+use crate::api::{Admin, Event, Input, Output, PoolStats};
 use crate::pool::{Completion, Pool, Waiter};
 use crate::slab::Key;
 
@@ -52,9 +52,9 @@ pub(crate) struct Service {
 }
 
 impl Service {
-    /// Flush requests answered.
-    pub(crate) fn flushes(&self) -> u64 {
-        self.flushes.answered()
+    /// Adds the service's counters to those of the pool.
+    pub(crate) fn stats(&self, of_pool: PoolStats) -> PoolStats {
+        self.merges.stats(PoolStats { flushes: self.flushes.answered(), ..of_pool })
     }
 
     pub(crate) fn step(&mut self, pool: &mut Pool, input: Input, out: &mut Vec<Output>) {

@@ -1,0 +1,120 @@
+//! The last changes that a member has confirmed, by which an older image of it is recognised (R11).
+//!
+//! An overwrite leaves no trace in a replica's metadata, so two images from the same era answer a
+//! seal alike. Their data differ, though: the older image lacks the latest changes. The engine
+//! therefore reads those back whenever it reconnects to a member.
+//!
+//! A change is forgotten as soon as an overlapping one is sent to the member. The member's content
+//! in each remembered range is thus known exactly.
+
+use std::collections::VecDeque;
+use types::{Buf, HASH_BLOCK, MAX_IO, crc32c};
+use wire::Request;
+
+/// How many writes, and how many zeroings, are remembered. One would do, unless it has changed
+/// nothing.
+const REMEMBERED: usize = 8;
+
+/// What a range must contain.
+#[derive(Clone, Copy, Debug)]
+pub enum Content {
+    /// Data with this CRC32C.
+    Data(u32),
+    Zeros,
+}
+
+impl Content {
+    pub fn matches(self, data: &Buf) -> bool {
+        match self {
+            Self::Data(crc) => crc32c(data.as_slice()) == crc,
+            Self::Zeros => data.as_slice().iter().all(|byte| *byte == 0),
+        }
+    }
+}
+
+/// A range in bytes that the member has confirmed a change of.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Confirmed {
+    pub offset: u64,
+    pub len: u64,
+    pub content: Content,
+    /// Requests from this sequence number on were sent after the confirmation.
+    next_seq: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct RecentChanges {
+    /// Oldest first.
+    writes: VecDeque<Confirmed>,
+    /// Kept apart, so that a trim of unused space does not displace the writes.
+    zeroings: VecDeque<Confirmed>,
+    /// The sequence number of the latest flush that the member has completed.
+    flush: u64,
+}
+
+impl RecentChanges {
+    /// Forgets the ranges that `request` may change.
+    #[inline]
+    pub fn sent(&mut self, request: &Request) {
+        let (offset, len) = match *request {
+            Request::Write { offset, ref data, .. } => (offset, data.len() as u64),
+            Request::Discard { offset, len, .. } | Request::WriteZeroes { offset, len, .. } => {
+                (offset, len)
+            }
+            Request::Revert { .. } => (0, u64::MAX),
+            _ => return,
+        };
+        let end = offset.saturating_add(len);
+        self.retain(|change| change.offset >= end || change.offset + change.len <= offset);
+    }
+
+    /// Records that the member has completed request `seq`. The next request will get `next_seq`.
+    #[inline]
+    pub fn completed(&mut self, seq: u64, request: &Request, next_seq: u64) {
+        let (list, offset, len, content) = match *request {
+            Request::Write { offset, ref data, crc, .. } => {
+                (&mut self.writes, offset, data.len() as u64, Content::Data(crc))
+            }
+            Request::Discard { offset, len, .. } | Request::WriteZeroes { offset, len, .. } => {
+                (&mut self.zeroings, offset, len.min(HASH_BLOCK), Content::Zeros)
+            }
+            Request::Flush | Request::OrderedFlush => {
+                self.flush = self.flush.max(seq);
+                return;
+            }
+            _ => return,
+        };
+        if list.len() == REMEMBERED {
+            list.pop_front();
+        }
+        list.push_back(Confirmed { offset, len, content, next_seq });
+    }
+
+    /// Forgets the changes that a reboot may have undone (R9).
+    pub fn rebooted(&mut self) {
+        let flush = self.flush;
+        self.retain(|change| change.next_seq <= flush);
+    }
+
+    /// The ranges to read back: the latest of each kind, up to [`MAX_IO`] bytes. A member that has
+    /// `rebooted` need only have the flushed ones.
+    pub fn to_read_back(&self, rebooted: bool) -> Vec<Confirmed> {
+        let mut ranges = Vec::new();
+        for list in [&self.writes, &self.zeroings] {
+            let mut bytes = 0;
+            for change in list.iter().rev() {
+                let must_exist = !rebooted || change.next_seq <= self.flush;
+                if must_exist && bytes + change.len <= MAX_IO {
+                    bytes += change.len;
+                    ranges.push(*change);
+                }
+            }
+        }
+        ranges
+    }
+
+    fn retain(&mut self, keep: impl Fn(&Confirmed) -> bool) {
+        self.writes.retain(&keep);
+        self.zeroings.retain(&keep);
+    }
+}

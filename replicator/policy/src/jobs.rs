@@ -1,0 +1,336 @@
+//! Finds the background jobs that make no progress (docs/decisions/0089-stalled-jobs.md).
+//!
+//! The applied state says which jobs there must be, so a job that never starts is found too. The
+//! nodes and the controller add how far each has come, and its last error. All kinds of jobs are
+//! judged by one rule, in [`Progress`].
+
+#[cfg(test)]
+mod tests;
+
+use crate::liveness::STALL_THRESHOLD;
+use crate::targets::{Targets, another_replica};
+use core::time::Duration;
+use metadata::{Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume};
+use std::collections::BTreeMap;
+use types::{Instant, NodeId, PoolId, ReplicaId, VolumeId};
+
+/// A job is stalled after this long without progress.
+pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the nodes measure their jobs, and the leader judges them.
+pub const JOB_INTERVAL: Duration = Duration::from_secs(2);
+/// Once a job has started over this often without getting further, repeated work is no progress.
+const MAX_RESTARTS: u32 = 3;
+/// How long a report or an error counts. The controller reports at least once a minute.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The most replicas beyond the desired number that a volume gets in place of stalled ones. If
+/// those stall too, the fault lies with the source.
+const MAX_EXTRA_REPLICAS: usize = 2;
+/// The most pools that are compared to explain why replicas cannot move.
+const EXPLAIN_POOLS: usize = 16_384;
+
+/// What a job does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Rebuild,
+    Move,
+    Drain,
+    Merge,
+    /// Of a backup or an image.
+    Restore,
+    Revert,
+    Expansion,
+    Creation,
+    Deletion,
+    /// A backup that is overdue.
+    Backup,
+    Schedule,
+}
+
+impl Kind {
+    /// The name that users see.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Rebuild => "rebuild",
+            Self::Move => "move",
+            Self::Drain => "drain",
+            Self::Merge => "merge",
+            Self::Restore => "restore",
+            Self::Revert => "revert",
+            Self::Expansion => "expansion",
+            Self::Creation => "creation",
+            Self::Deletion => "deletion",
+            Self::Backup => "backup",
+            Self::Schedule => "schedule",
+        }
+    }
+}
+
+/// What a job works on.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Subject {
+    /// The target of a resync.
+    Replica(ReplicaId),
+    Volume(VolumeId),
+    Pool(PoolId),
+    /// The `namespace/name` of a schedule.
+    Schedule(String),
+    /// The `namespace/name` of a claim that is being restored.
+    Claim(String),
+}
+
+/// The sender of a list of reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reporter {
+    Node(NodeId),
+    Controller,
+}
+
+/// What the process that runs a job knows about it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// Rises with progress, and falls when the job starts over.
+    pub done: u64,
+    /// Empty if there was none.
+    pub last_error: String,
+}
+
+/// All reports of one sender.
+pub type Reports = BTreeMap<Subject, Report>;
+
+/// A job without progress for at least [`STALL_TIMEOUT`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Stalled {
+    pub kind: Kind,
+    pub subject: Subject,
+    pub time: Duration,
+    /// Empty if none is known.
+    pub last_error: String,
+}
+
+/// The history of one job.
+#[derive(Debug, Default)]
+struct Progress {
+    done: u64,
+    /// The highest value of `done` so far.
+    furthest: u64,
+    /// How often `done` has fallen since it reached `furthest`.
+    restarts: u32,
+    /// The time since the last progress.
+    idle: Duration,
+    last_error: String,
+}
+
+impl Progress {
+    fn update(&mut self, report: Report, passed: Duration) {
+        self.idle += passed;
+        if report.done > self.furthest {
+            self.furthest = report.done;
+            self.restarts = 0;
+        }
+        if report.done < self.done {
+            self.restarts += 1;
+        } else if report.done > self.done && self.restarts < MAX_RESTARTS {
+            self.idle = Duration::ZERO;
+        }
+        self.done = report.done;
+        if !report.last_error.is_empty() {
+            self.last_error = report.last_error;
+        }
+    }
+}
+
+/// The jobs that this leader has seen. A new leader starts all their timers again (R6).
+#[derive(Debug, Default)]
+pub struct Jobs {
+    reports: BTreeMap<Reporter, (Instant, Reports)>,
+    /// The errors of the leader's own steps.
+    errors: BTreeMap<VolumeId, (Instant, String)>,
+    running: BTreeMap<(Kind, Subject), Progress>,
+    looked: Option<Instant>,
+}
+
+impl Jobs {
+    /// Replaces the reports of `reporter`.
+    pub fn record(&mut self, reporter: Reporter, reports: Reports, now: Instant) {
+        self.reports.insert(reporter, (now, reports));
+    }
+
+    /// Records why the leader's last step for `volume` failed, or with `None` that it succeeded.
+    pub fn record_step(&mut self, volume: VolumeId, error: Option<String>, now: Instant) {
+        match error {
+            Some(error) => self.errors.insert(volume, (now, error)),
+            None => self.errors.remove(&volume),
+        };
+    }
+
+    /// Updates the history of every job. Call it every [`JOB_INTERVAL`].
+    pub fn look(&mut self, targets: &Targets<'_>, now: Instant, unix_ms: u64) {
+        let state = targets.state;
+        // While the leader did not run, it could receive no reports.
+        let passed = now.since(self.looked.replace(now).unwrap_or(now));
+        let passed = passed.min(JOB_INTERVAL + STALL_THRESHOLD);
+        self.errors.retain(|_, (at, _)| now.since(*at) < REPORT_TIMEOUT);
+        self.reports.retain(|reporter, (at, _)| {
+            let is_down = matches!(reporter, Reporter::Node(node) if state.is_down(*node));
+            !is_down && now.since(*at) < REPORT_TIMEOUT
+        });
+        let reports: BTreeMap<_, _> = self.reports.values().flat_map(|(_, list)| list).collect();
+
+        let mut jobs = Vec::new();
+        for (subject, report) in &reports {
+            let kind = match subject {
+                Subject::Pool(_) => Kind::Merge,
+                Subject::Schedule(_) => Kind::Schedule,
+                Subject::Claim(_) => Kind::Restore,
+                Subject::Replica(_) | Subject::Volume(_) => continue,
+            };
+            jobs.push(((kind, (*subject).clone()), (*report).clone()));
+        }
+        for volume in state.volumes.values() {
+            let own_error = self.errors.get(&volume.volume).map(|(_, error)| error);
+            for (kind, subject) in jobs_of(state, volume, own_error.is_some(), unix_ms) {
+                let mut report = reports.get(&subject).copied().cloned().unwrap_or_default();
+                if kind == Kind::Restore {
+                    report.done = restored(volume, targets);
+                }
+                if report.last_error.is_empty() {
+                    report.last_error = own_error.cloned().unwrap_or_default();
+                }
+                jobs.push(((kind, subject), report));
+            }
+        }
+
+        let mut before = core::mem::take(&mut self.running);
+        for (job, report) in jobs {
+            let mut progress = before.remove(&job).unwrap_or_default();
+            progress.update(report, passed);
+            self.running.insert(job, progress);
+        }
+    }
+
+    /// The jobs that are stalled.
+    #[must_use]
+    pub fn stalled(&self, targets: &Targets<'_>) -> Vec<Stalled> {
+        let mut stalled = Vec::new();
+        for ((kind, subject), progress) in &self.running {
+            if progress.idle < STALL_TIMEOUT {
+                continue;
+            }
+            let refusal = match (kind, subject) {
+                (Kind::Move | Kind::Drain, Subject::Volume(volume)) => refusal(*volume, targets),
+                _ => None,
+            };
+            stalled.push(Stalled {
+                kind: *kind,
+                subject: subject.clone(),
+                time: progress.idle,
+                last_error: refusal.unwrap_or_else(|| progress.last_error.clone()),
+            });
+        }
+        stalled
+    }
+
+    /// The pools in which the resync of a replica of `volume` has failed for at least `time`, so
+    /// that the replica is to be replaced like one that is unavailable (R27). It takes an error,
+    /// because a node of release 0.3.0 reports no progress.
+    pub(crate) fn failing_pools(&self, volume: &Volume, time: Duration) -> Vec<Location> {
+        let mut pools = Vec::new();
+        if volume.replicas.len() >= volume.repl as usize + MAX_EXTRA_REPLICAS {
+            return pools;
+        }
+        for replica in volume.replicas.values().filter(|r| !volume.isr.contains(&r.replica)) {
+            for kind in [Kind::Rebuild, Kind::Move, Kind::Drain] {
+                if let Some(progress) = self.running.get(&(kind, Subject::Replica(replica.replica)))
+                    && progress.idle >= time.max(STALL_TIMEOUT)
+                    && !progress.last_error.is_empty()
+                {
+                    pools.push(replica.location());
+                }
+            }
+        }
+        pools
+    }
+}
+
+/// The jobs that `volume` is waiting for. Work that only waits for a node, a disk or free space is
+/// left out, because that is reported as the cause. `step_fails` tells whether the leader's last
+/// step for the volume has failed.
+fn jobs_of(state: &State, volume: &Volume, step_fails: bool, unix_ms: u64) -> Vec<(Kind, Subject)> {
+    let is_deleting = |replica: &Replica| {
+        (replica.state == ReplicaState::Deleting || volume.lifecycle == Lifecycle::Deleting)
+            && !state.is_unavailable(replica)
+    };
+    let engine_is_down = volume.attachment.attached_node().is_some_and(|node| state.is_down(node));
+    let is_served = state.has_live_replica(volume) && !engine_is_down;
+    let is_live = volume.lifecycle == Lifecycle::Live;
+    let due = volume.backups.unwrap_or_default().due_unix_ms;
+    let kinds = [
+        (Kind::Creation, volume.lifecycle == Lifecycle::Creating),
+        (Kind::Restore, volume.lifecycle == Lifecycle::Populating),
+        (Kind::Revert, is_served && volume.reverting_to().is_some()),
+        (Kind::Expansion, is_served && is_live && volume.reserved() > volume.size),
+        // A replica that a salvage may need is kept on purpose.
+        (Kind::Deletion, (is_served || !is_live) && volume.replicas.values().any(is_deleting)),
+        (Kind::Backup, is_live && (1..unix_ms).contains(&due)),
+    ];
+    let mut jobs = Vec::new();
+    for (kind, is_pending) in kinds {
+        if is_pending {
+            jobs.push((kind, Subject::Volume(volume.volume)));
+        }
+    }
+    if !is_served || !volume.is_replicated() {
+        return jobs;
+    }
+
+    let departure = volume.replicas.values().filter_map(|r| departure(state, volume, r)).max();
+    let kind = departure.filter(|_| !volume.degraded()).unwrap_or(Kind::Rebuild);
+    let mut has_target = false;
+    for replica in volume.replicas.values() {
+        let is_usable = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
+        let is_behind = is_usable && !volume.isr.contains(&replica.replica);
+        if is_behind && !replica.paused && !state.is_unavailable(replica) {
+            jobs.push((kind, Subject::Replica(replica.replica)));
+            has_target = true;
+        }
+    }
+    let is_needed = kind != Kind::Rebuild || (step_fails && volume.degraded());
+    if is_needed && !has_target {
+        jobs.push((kind, Subject::Volume(volume.volume)));
+    }
+    jobs
+}
+
+/// Why an in-sync `replica` has to leave its pool, if it has to.
+fn departure(state: &State, volume: &Volume, replica: &Replica) -> Option<Kind> {
+    if !volume.isr.contains(&replica.replica) {
+        return None;
+    }
+    let node = state.nodes.get(&replica.node)?;
+    if node.mode(node.pool(replica.pool)?) == PoolMode::Draining {
+        return Some(Kind::Drain);
+    }
+    let is_allowed = volume.constraints.allows(&node.name, node.zone.as_deref());
+    (replica.leaving || !is_allowed).then_some(Kind::Move)
+}
+
+/// A number that rises while data arrive in a volume that is being populated.
+fn restored(volume: &Volume, targets: &Targets<'_>) -> u64 {
+    let allocated = volume.replicas.values().filter_map(|replica| targets.allocated(replica)).max();
+    allocated.unwrap_or(0) + volume.restore.map_or(0, |restore| restore.offset)
+}
+
+/// Why no pool takes the replica that has to leave `volume`, if none does.
+fn refusal(volume: VolumeId, targets: &Targets<'_>) -> Option<String> {
+    if targets.compared() >= EXPLAIN_POOLS {
+        return None;
+    }
+    let volume = targets.state.volumes.get(&volume)?;
+    let stays = |replica: &&Replica| {
+        volume.isr.contains(&replica.replica) && departure(targets.state, volume, replica).is_none()
+    };
+    let staying = volume.replicas.values().filter(stays).map(|replica| replica.node).collect();
+    let placed = targets.place(another_replica(volume, staying), targets.data_of(volume));
+    placed.err().map(|refusal| format!("no other pool can take the replica: {refusal}"))
+}

@@ -1,0 +1,111 @@
+//! R34 and R11 with complete daemons: a copy of node 2, which has the only replica of a volume that
+//! node 1 uses, runs beside it or in its place.
+
+use crate::common::{Cluster, Node, addresses, move_to, nbd, serve, until, volume_of};
+use client::Client;
+use client::api::{CreateVolumeRequest, NodeState};
+use health::{Condition, Health, Observer, assess};
+use tokio::sync::watch;
+
+const SIZE: u64 = 16 << 20;
+const OLD: u8 = 1;
+const NEW: u8 = 2;
+
+/// Returns the volume's id and device, and a copy of node 2 that lacks the last flushed write.
+async fn copy_and_overwrite(cluster: &mut Cluster) -> (String, nbd::Client, Node) {
+    let one = cluster.client(1);
+    let request = CreateVolumeRequest {
+        repl: 1,
+        preferred_nodes: vec![2],
+        placement: "local".into(),
+        ..volume_of("v", SIZE)
+    };
+    let id = one.create_volume(request).await.unwrap().volume_id;
+    let attached = one.attach_volume(&id, "nbd").await.unwrap();
+    let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
+    disk.write(0, OLD, 4096).await.unwrap();
+    cluster.node(2).stop().await;
+    let copy = cluster.node(2).copy();
+    cluster.node(2).start();
+    cluster.ready(2).await;
+    disk.write(0, NEW, 4096).await.unwrap();
+    (id, disk, copy)
+}
+
+fn address(node: &Node) -> String {
+    node.settings.control_address.clone().unwrap()
+}
+
+async fn node_2_is_up_at(client: &Client, address: &str) {
+    until("node 2 is up at that address", async || {
+        let nodes = client.get_cluster().await.ok()?.nodes;
+        let two = nodes.into_iter().find(|node| node.node == 2)?;
+        (two.control_address == address && two.state() == NodeState::Up).then_some(())
+    })
+    .await;
+}
+
+/// Starts `second`, waits until `status` reports it, and returns once it has been stopped.
+async fn is_refused(client: &Client, second: &Node, running_at: &str) {
+    let (stop, stopped) = watch::channel(false);
+    let daemon = tokio::spawn(serve(second.settings.clone().check().unwrap(), stopped));
+    let mut observer = Observer::new(client.clone());
+    let reason = until("the duplicate is reported", async || {
+        let reasons = assess(&observer.observe().await).reasons;
+        reasons.into_iter().find(|reason| reason.condition == Condition::NodeDuplicated)
+    })
+    .await;
+    assert!(reason.text.contains(running_at) && reason.text.contains(&address(second)));
+    until("the duplicate has shut down", async || (!second.socket.exists()).then_some(())).await;
+    stop.send(true).unwrap();
+    let error = daemon.await.unwrap().unwrap_err().to_string();
+    assert!(error.contains(&format!("already running at {running_at}")), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn running_node_keeps_its_identity_and_may_still_move() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let (_, disk, copy) = copy_and_overwrite(&mut cluster).await;
+    let original = address(cluster.node(2));
+
+    is_refused(&one, &copy, &original).await;
+    assert_eq!(disk.read(0, 4096).await.unwrap(), [NEW; 4096]);
+    let events = one.last_events(100, "").await.unwrap();
+    assert!(!events.iter().any(|event| event.message.contains("rejoined")), "{events:?}");
+    node_2_is_up_at(&one, &original).await;
+
+    cluster.node(2).kill();
+    move_to(&mut cluster.node(2).settings, addresses());
+    cluster.node(2).start();
+    node_2_is_up_at(&one, &address(cluster.node(2))).await;
+    assert_eq!(disk.read(0, 4096).await.unwrap(), [NEW; 4096]);
+    let mut observer = Observer::new(one);
+    until("the cluster is healthy", async || {
+        (assess(&observer.observe().await).health == Health::Healthy).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn io_waits_while_an_older_copy_runs_in_the_place_of_a_node() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let (id, disk, mut copy) = copy_and_overwrite(&mut cluster).await;
+
+    cluster.node(2).stop().await;
+    copy.start();
+    node_2_is_up_at(&one, &address(&copy)).await;
+    let read = tokio::spawn(async move { disk.read(0, 4096).await.unwrap() });
+    until("the engine has recognised the older image", async || {
+        assert!(!read.is_finished(), "the copy was read");
+        one.get_attachment(&id).await.ok()?.paused.contains("older image").then_some(())
+    })
+    .await;
+
+    // The original's own record has its own address, so only the other nodes can refuse it.
+    is_refused(&one, cluster.node(2), &address(&copy)).await;
+    copy.stop().await;
+    cluster.node(2).start();
+    assert_eq!(read.await.unwrap(), [NEW; 4096]);
+}

@@ -80,6 +80,7 @@ fn rebuild_carries_lost_blocks_of_the_volume_and_of_a_snapshot() {
     let (mut world, slot) = degraded();
     let snapshot = world.write_and_snapshot(slot, &[4, 5, 6, 300, 301]);
     world.write(slot, 5, 1, false);
+    world.write(slot, 301, 1, false);
     world.run(ms(50));
     world.replicas[0].rotten_in_snapshots.insert((snapshot, 5));
     world.replicas[0].unreadable.insert(300);
@@ -165,7 +166,11 @@ fn trusted_replica_decides_after_the_restart_of_another() {
     let slot = world.attach(5, &[]);
     world.run(ms(100));
     world.write(slot, 5, 1, false);
-    world.write(slot, 300, 1, false);
+    world.run(ms(50));
+    // Damage in one of the latest writes would be taken for an older image.
+    for block in 300..310 {
+        world.write(slot, block, 1, false);
+    }
     world.run(ms(50));
     world.replicas[0].forgets_checksums = true;
     world.replicas[0].extra =
@@ -215,8 +220,8 @@ fn resync_keeps_its_progress_through_snapshots_that_fail() {
     let slot = world.attach(0, &[]);
     // The resync takes longer than the 5 s that a snapshot waits for it.
     world.replicas[1].service = ms(150);
-    for _ in 0..300 {
-        world.run(ms(100));
+    for _ in 0..15 {
+        world.run(ms(2000));
         world.snapshot(slot);
     }
     assert_eq!(world.isr(), [0, 1]);

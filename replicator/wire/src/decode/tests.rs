@@ -25,8 +25,8 @@ fn samples() -> Vec<Frame> {
         last_closed: EraStamp { epoch: Epoch(8), era: Era(4) },
         same_boot: true,
         write_back: true,
-        checks: true,
-        unverified: true,
+        checks: false,
+        unverified: false,
         clean: false,
         size: 1 << 30,
         boot: BootId::from_bytes([6; 16]),
@@ -61,20 +61,6 @@ fn samples() -> Vec<Frame> {
         Request::Revert { snapshot, era },
         Request::Snapshots,
         Request::ReadSnapshot { snapshot, offset: 8192, len: 4096 },
-        Request::Check {
-            snapshot: None,
-            base: Some(types::SnapshotId::from_bytes([4; 16])),
-            offset: 8192,
-            len: 4096,
-            trust: true,
-        },
-        Request::Repair {
-            snapshot: Some(types::SnapshotId::from_bytes([4; 16])),
-            offset: 8192,
-            data: Buf::zeroed(4096),
-        },
-        Request::MarkLost { offset: 8192, era: Era(3) },
-        Request::Unverified { first: 7 },
         Request::HashSnapshot { snapshot, offset: 1 << 20, len: 1 << 20 },
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 9, count: 4 },
@@ -247,6 +233,35 @@ fn frames_of_version_1_keep_their_bytes() {
     let stable = |bytes: Vec<u8>| [&bytes[..4], &bytes[6..60], &bytes[HEADER..]].concat();
     let bytes: Vec<u8> = samples().iter().map(bytes_of).flat_map(stable).collect();
     assert_eq!(crc32c(&bytes), 4_246_135_573, "a released frame has changed; see docs/formats.md");
+}
+
+#[test]
+fn checks_and_repairs_decode() {
+    use crate::{Block, Digest};
+    let snapshot = Some(types::SnapshotId::from_bytes([4; 16]));
+    let requests = [
+        Request::Check { snapshot: None, base: snapshot, offset: 8192, len: 4096, trust: true },
+        Request::Check { snapshot, base: None, offset: 0, len: 1 << 20, trust: false },
+        Request::Repair { snapshot, offset: 8192, data: Buf::copy_of(&[7; 4096]) },
+        Request::Repair { snapshot: None, offset: 0, data: Buf::zeroed(4096) },
+        Request::MarkLost { offset: 8192, era: Era(3) },
+        Request::Unverified { first: 7 },
+    ];
+    let digest = Digest { crc: 5, hash: u64::MAX - 1 };
+    let blocks = vec![
+        Block::Shared,
+        Block::Verified(digest),
+        Block::Unverified(digest),
+        Block::Damaged { expected: Some(9) },
+        Block::Damaged { expected: None },
+        Block::Lost,
+    ];
+    let mut frames = Vec::from(requests.map(|request| Frame::Request { seq: 1, request }));
+    frames.extend(
+        [blocks, Vec::new()].map(|blocks| Frame::Reply { seq: 1, reply: Reply::Blocks(blocks) }),
+    );
+    let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
+    assert_eq!(run(&bytes, 100), Ok(frames));
 }
 
 fn data(seq: u64) -> Frame {

@@ -55,15 +55,29 @@ pub(super) async fn while_detached<T>(
         )));
     }
     let internal = Internal::begin(node, volume, internally(node, volume)?).await?;
+    let stopped = || {
+        let message =
+            "the scrub was stopped, because another operation needs the volume; repeat it";
+        Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(message)))
+    };
     let result = tokio::select! {
         result = work => result,
-        () = internal.wanted() => Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(
-            "the scrub was stopped, because another operation needs the volume; repeat it",
-        ))),
+        () = internal.wanted() => stopped(),
+        () = outdated(node, volume) => stopped(),
     };
     let clean = internal.stop().await;
     internal.release(clean).await;
     result
+}
+
+/// Completes when the volume is to be reverted or has been expanded. An internal engine does neither.
+async fn outdated(node: &Node, volume: VolumeId) {
+    let mut applied = node.meta.watch();
+    let situation = || {
+        node.meta.state().volumes.get(&volume).map(|record| (record.size, record.reverting_to()))
+    };
+    let begun_with = situation().map(|(size, _)| (size, None));
+    while situation() == begun_with && applied.changed().await.is_ok() {}
 }
 
 /// Compares whole regions with the volume's engine, and records what is lost in them.

@@ -89,8 +89,7 @@ fn a_check_reads_only_what_a_version_does_not_share_with_its_base() {
 fn a_check_names_each_corrupt_or_unreadable_block() {
     let (mut node, session) = written();
     corrupt(&mut node, None, 1);
-    let unreadable = stored(&node, None, 3);
-    node.disk.set_bad_blocks(&[unreadable]);
+    node.bad_sector = Some(stored(&node, None, 3));
     assert_eq!(check(&mut node, session, request(None, None, false)), "vDvD");
     let Reply::Blocks(blocks) = node.ask(session, request(None, None, false)) else { panic!() };
     assert_eq!(blocks[3], Block::Damaged { expected: Some(crc32c(filled(BLOCK, 1).as_slice())) });

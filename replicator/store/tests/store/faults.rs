@@ -281,9 +281,9 @@ fn checksum_page_survives_the_loss_of_one_copy() {
 }
 
 /// After a restart, the checksums of a region that was written since the last closed era are
-/// unknown until it is read.
+/// unknown until it is compared.
 #[test]
-fn checksums_unknown_after_a_restart_are_learned_from_the_first_read() {
+fn checksums_unknown_after_a_restart_are_learned_from_a_comparison() {
     for read in [true, false] {
         let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
@@ -292,6 +292,9 @@ fn checksums_unknown_after_a_restart_are_learned_from_the_first_read() {
         let (session, _) = node.attach(1, 2, Role::Engine);
         if read {
             assert_eq!(node.read(session, 0, 8192).slice(0..4096), filled(4096, 0x77));
+            let check =
+                Request::Check { snapshot: None, base: None, offset: 0, len: 1 << 20, trust: true };
+            assert!(matches!(node.ask(session, check), Reply::Blocks(_)));
             assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
             node.disk.persist();
             node = node.restart(1);

@@ -61,6 +61,8 @@ pub struct Node {
     pub last: Vec<Output>,
     /// Returns the errno with which an operation should fail, if any.
     pub fault: Option<fn(&DiskOp) -> Option<i32>>,
+    /// Reads of this pool offset fail.
+    pub bad_sector: Option<u64>,
     next: u64,
     /// The start of the data area, taken as the lowest offset that was ever zeroed.
     data_start: u64,
@@ -97,6 +99,7 @@ impl Node {
                 timers: Vec::new(),
                 last: Vec::new(),
                 fault: None,
+                bad_sector: None,
                 next: 1 << 32,
                 data_start: u64::MAX,
             }),
@@ -180,7 +183,13 @@ impl Node {
     /// Completes one disk operation.
     pub fn complete(&mut self, at: usize) {
         let InFlight { id, op } = self.in_flight.remove(at);
-        let fault = self.fault.and_then(|fault| fault(&op));
+        let is_bad = |offset: u64, len: u32| {
+            self.bad_sector.is_some_and(|bad| (offset..offset + u64::from(len)).contains(&bad))
+        };
+        let fault = match op {
+            DiskOp::Read { offset, len } if is_bad(offset, len) => Some(5),
+            _ => self.fault.and_then(|fault| fault(&op)),
+        };
         let result = match (op, fault) {
             (DiskOp::Read { .. }, Some(errno)) => IoResult::Read(Err(errno)),
             (_, Some(errno)) => IoResult::Done(Err(errno)),

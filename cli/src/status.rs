@@ -94,7 +94,7 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
     let parts = [
         headline(seen, verdict),
         nodes(seen, verdict),
-        crate::upgrade::summary(&seen.cluster),
+        crate::upgrade::summary(&seen.cluster, seen.leader_error.is_none()),
         health::describe_backups(seen).join("\n"),
         volumes(seen),
         events(seen),

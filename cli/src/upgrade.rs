@@ -13,8 +13,9 @@ fn goal(cluster: &GetClusterResponse) -> u32 {
     cluster.nodes.iter().map(|node| node.newest_version).fold(cluster.version, u32::max)
 }
 
-/// One line about the releases and the cluster version; empty if they are not known.
-pub fn summary(cluster: &GetClusterResponse) -> String {
+/// One line about the releases and the cluster version; empty if they are not known. Finalizing
+/// cannot be undone, so it is advised only if `cluster` is the answer of the leader.
+pub fn summary(cluster: &GetClusterResponse, from_leader: bool) -> String {
     let releases =
         cluster.nodes.iter().map(|node| node.release.as_str()).filter(|it| !it.is_empty());
     let releases = Vec::from_iter(BTreeSet::from_iter(releases)).join(" and ");
@@ -22,7 +23,13 @@ pub fn summary(cluster: &GetClusterResponse) -> String {
     let behind = cluster.nodes.iter().filter(|node| node.newest_version < goal).count();
     let progress = match behind {
         _ if releases.is_empty() => return String::new(),
+        _ if !from_leader => {
+            return format!("Holdfast {releases}, cluster version unknown without a leader");
+        }
         _ if goal == version => String::new(),
+        _ if cluster.nodes.iter().any(|node| node.diverged) => {
+            format!("; version {goal} waits because the metadata of a node differ")
+        }
         0 => format!("; `holdfast cluster finalize` raises it to {goal}"),
         _ => format!(
             "; version {goal} waits for the update of {behind} of {} nodes",
@@ -34,7 +41,14 @@ pub fn summary(cluster: &GetClusterResponse) -> String {
 
 /// Runs `holdfast cluster version`.
 pub async fn version(target: &Target, output: Output) -> Result<()> {
-    let cluster = target.client().view_cluster(ClusterView::Members).await?;
+    let client = target.client();
+    let impatient = client.with_deadline(target.timeout_or(health::OBSERVE_TIMEOUT));
+    let answer = impatient.view_cluster(ClusterView::NeedsAttention).await;
+    let from_leader = answer.is_ok();
+    let cluster = match answer {
+        Ok(cluster) => cluster,
+        Err(_) => client.view_cluster(ClusterView::Members).await?,
+    };
     if output.json {
         let node = |it: &Node| {
             json!({
@@ -47,7 +61,7 @@ pub async fn version(target: &Target, output: Output) -> Result<()> {
         let nodes = Value::from_iter(cluster.nodes.iter().map(node));
         return output.line(&json!({ "version": cluster.version, "nodes": nodes }).to_string());
     }
-    output.line(&format!("{}\n", summary(&cluster)))?;
+    output.line(&format!("{}\n", summary(&cluster, from_leader)))?;
     output.show(&Value::Null, || {
         let mut table = Table::new(&["NODE", "STATE", "RELEASE", "CLUSTER VERSIONS"]);
         for node in &cluster.nodes {
@@ -77,4 +91,25 @@ pub async fn finalize(target: &Target, confirmation: Confirmation, output: Outpu
         return output.line(&json!({ "version": version }).to_string());
     }
     output.line(&format!("the cluster has version {version}, the newest that its nodes support"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finalizing_is_advised_only_on_the_word_of_the_leader() {
+        for (from_leader, diverged, expected) in [
+            (true, false, "version 1; `holdfast cluster finalize` raises it to 2"),
+            (true, true, "version 2 waits because the metadata of a node differ"),
+            (false, false, "Holdfast 0.3.0, cluster version unknown without a leader"),
+        ] {
+            let node =
+                Node { release: "0.3.0".into(), newest_version: 2, diverged, ..Node::default() };
+            let cluster =
+                GetClusterResponse { version: 1, nodes: vec![node], ..Default::default() };
+            let line = summary(&cluster, from_leader);
+            assert!(line.ends_with(expected), "{line}");
+        }
+    }
 }

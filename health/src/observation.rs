@@ -1,5 +1,6 @@
 //! The state of a cluster as observed at one moment.
 
+use crate::contents::Contents;
 use client::api::{
     Event, GetClusterResponse, GetNodeResponse, Node, ReplicaStatus, StalledJob, Task, Volume,
 };
@@ -27,6 +28,8 @@ pub struct Observation {
     pub events: Vec<Event>,
     /// Resyncs, restores and scrubs in progress.
     pub progress: Vec<Progress>,
+    /// By pool id, what takes the space of the pools that are nearly full, as far as it is known.
+    pub pool_contents: BTreeMap<String, Contents>,
     /// Volumes that have had a PersistentVolume and have no usable one now. Only a caller with
     /// access to Kubernetes sets this.
     pub unbound: Vec<Volume>,

@@ -1,12 +1,14 @@
 //! Queries the leader and all nodes concurrently, so that a hung node delays no other response.
 
+use crate::contents::{Contents, NEARLY_FULL_PERCENT};
 use crate::observation::{Observation, Progress};
 use crate::resolver::NodeResolver;
 use crate::verdict::{MAX_NAMED, assess};
 use client::Client;
 use client::api::{
-    ClusterView, Event, GetClusterResponse, GetNodeResponse, Node, NodeState, RaftRole, Task,
+    ClusterView, Event, GetClusterResponse, GetNodeResponse, Node, NodeState, Pool, RaftRole, Task,
 };
+use client::backup::BASE_PREFIX;
 use futures::FutureExt as _;
 use futures::future::{join_all, select_ok};
 use futures::stream::{FuturesUnordered, StreamExt as _};
@@ -22,6 +24,8 @@ pub const OBSERVE_TIMEOUT: Duration = Duration::from_millis(2500);
 const HEDGE_DELAY: Duration = Duration::from_millis(300);
 /// The shortest interval over which [`Observer::add_speeds`] measures.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
+/// The contents of full pools are measured at most this often, which lists all snapshots.
+const CONTENTS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One node's response, and when it arrived.
 struct Answer {
@@ -42,6 +46,8 @@ pub struct Observer {
     /// The id of the last known leader, or 0.
     leader: u64,
     tasks: Vec<(Task, Instant)>,
+    /// The last measurement of full pools.
+    contents: Option<(Instant, BTreeMap<String, Contents>)>,
 }
 
 impl Observer {
@@ -57,6 +63,7 @@ impl Observer {
             members: Vec::new(),
             leader: 0,
             tasks: Vec::new(),
+            contents: None,
         }
     }
 
@@ -163,7 +170,56 @@ impl Observer {
         seen.events = merge(answers.values().flatten().flat_map(|answer| &answer.events));
         seen.reports =
             answers.into_iter().map(|(node, answer)| (node, answer.map(|a| a.report))).collect();
+        seen.pool_contents = self.pool_contents(&seen).await.unwrap_or_default();
         seen
+    }
+
+    /// What takes the space of the pools that are nearly full. The verdict does not depend on it, so
+    /// failures are ignored.
+    async fn pool_contents(&mut self, seen: &Observation) -> Option<BTreeMap<String, Contents>> {
+        let is_full = |pool: &Pool| {
+            pool.used_percent() >= NEARLY_FULL_PERCENT || pool.free_bytes <= pool.reserve_bytes
+        };
+        let mut affected = Vec::new();
+        for node in &seen.cluster.nodes {
+            if let Some(report) = seen.report(node.node)
+                && report.pools.iter().any(|pool| pool.bytes > 0 && is_full(pool))
+            {
+                affected.push((node, report));
+            }
+        }
+        if affected.is_empty() {
+            return None;
+        }
+        if let Some((at, contents)) = &self.contents
+            && at.elapsed() < CONTENTS_INTERVAL
+        {
+            return Some(contents.clone());
+        }
+
+        let end = Instant::now() + self.timeout / 2;
+        let leader = seen.cluster.nodes.iter().find(|node| node.node == seen.cluster.leader)?;
+        let snapshots = self.client_of(leader, end).await.ok()?.all_snapshots("").await.ok()?;
+        let backups =
+            snapshots.into_iter().filter(|snapshot| snapshot.group_name.starts_with(BASE_PREFIX));
+        let backups = backups.map(|snapshot| snapshot.snapshot_id).collect();
+        let mut requests = Vec::new();
+        for (node, _) in &affected {
+            requests.push(async { self.client_of(node, end).await?.get_statistics().await });
+        }
+        let mut contents = BTreeMap::new();
+        for ((_, report), statistics) in affected.iter().zip(join_all(requests).await) {
+            for measured in statistics.map(|statistics| statistics.pools).unwrap_or_default() {
+                if let Some(pool) = report.pools.iter().find(|pool| pool.path == measured.path) {
+                    contents.insert(
+                        pool.pool_id.clone(),
+                        Contents::of(&measured, &report.orphans, &backups),
+                    );
+                }
+            }
+        }
+        self.contents = Some((Instant::now(), contents.clone()));
+        Some(contents)
     }
 
     /// The node list from whichever endpoint responds first. This works without a leader.

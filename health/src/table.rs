@@ -69,6 +69,7 @@ const CLAIMS: &[Cause] = &[
         "Wait until that node is back or its replica has been replaced.",
     )
     .codes(&[ErrorCode::ExpansionPending]),
+    CHANGE_PENDING,
     Cause::new(
         "an expanded claim keeps its old size while its pod runs",
         "The kernel refuses to expand this filesystem while it is mounted.",
@@ -145,8 +146,8 @@ const PODS: &[Cause] = &[
         "`df` shows less space than the claim has, or applications cannot write",
         "Volumes are thin-provisioned, and the pool of one replica is full or nearly full. The \
          filesystem offers only the space that the pools can still provide.",
-        "Free up space on that node: delete volumes or snapshots, or run `holdfast replica move \
-         VOLUME --from NODE`. Applications can write again within seconds, without a restart.",
+        "Free up space on that node; `holdfast status` names what takes it, and what to do. \
+         Applications can write again within seconds, without a restart.",
     )
     .codes(&[ErrorCode::PoolFull, ErrorCode::PoolNearlyFull]),
     Cause::new(
@@ -421,6 +422,8 @@ const REQUESTS: &[Cause] = &[
         "Retry. Kubernetes does this automatically.",
     )
     .codes(&[ErrorCode::ConcurrentOperation]),
+    RESOLVED,
+    OWN_WARNING,
     UNKNOWN,
 ];
 
@@ -561,6 +564,23 @@ pub const NOT_FOUND: Cause = Cause::new(
     "Compare the name with `holdfast cluster status` and `holdfast snapshot list`.",
 )
 .codes(&[ErrorCode::NotFound]);
+pub const CHANGE_PENDING: Cause = Cause::new(
+    "a claim is not expanded or modified",
+    "The request was refused or is being retried, or the filesystem waits for a pod to mount it.",
+    "Correct what the message names, or ask for less in the claim. Without an error, check that a \
+     pod uses the claim and that the `holdfast-controller` pods are running.",
+);
+pub const RESOLVED: Cause = Cause::new(
+    "the cause of its last error is over",
+    "Events outlive their causes, and Kubernetes backs off between attempts.",
+    "Wait for the next attempt, which takes up to two minutes.",
+);
+pub const OWN_WARNING: Cause = Cause::new(
+    "a node reports another warning",
+    "A replicator has raised this warning within the last ten minutes.",
+    "Do what the message says. `holdfast events` shows when it was raised, and what has happened \
+     since.",
+);
 pub const UNKNOWN: Cause = Cause::new(
     "any other message",
     "Holdfast has no advice for this message.",

@@ -1,6 +1,7 @@
 //! Derives the overall health of a cluster, and the reasons for it, from an observation.
 
 use crate::condition::{Condition, Health};
+use crate::contents::NEARLY_FULL_PERCENT;
 use crate::damage;
 use crate::filesystems::of_filesystems;
 use crate::observation::{Observation, in_sync, label};
@@ -13,8 +14,6 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use types::ErrorCode;
 
-/// Pool usage, in percent, from which a warning is given.
-const NEARLY_FULL_PERCENT: u64 = 80;
 /// The most volumes that the text of one reason names.
 pub const MAX_NAMED: usize = 3;
 /// Replaces the remedy for a node that is down, where its removal would be refused.
@@ -22,6 +21,10 @@ const BRING_BACK: &str = "Start NODE or its replicator, or put its disk into a n
 /// Replaces the remedy for a missing leader while a quorum is running, where a recovery could split the cluster.
 const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network between them, and check that the disks of \
     their Raft logs respond. They then elect a leader by themselves.";
+
+/// Replaces that remedy while a node still knows a leader, which may only be slow.
+const CHECK_AGAIN: &str = "A node still knows a leader, which may only be slow or unreachable from here. Check again, \
+    and use `--timeout` to wait longer.";
 
 /// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -95,10 +98,10 @@ pub fn assess(seen: &Observation) -> Verdict {
         reasons.extend(quorum(seen));
     }
     for node in &seen.cluster.nodes {
+        reasons.extend(of_pools(seen, node));
         let found = of_node(seen, node)
             .into_iter()
             .chain(duplicates(seen, node))
-            .chain(of_pools(seen, node))
             .chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
@@ -150,7 +153,7 @@ fn of_stalled_jobs(jobs: &[StalledJob]) -> Vec<Reason> {
 }
 
 /// The first few of `names`, and the number of the others.
-fn abridged<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) -> String {
+pub(crate) fn abridged<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) -> String {
     let first = names.by_ref().take(MAX_NAMED).collect::<Vec<_>>().join(", ");
     match names.len() {
         0 => first,
@@ -190,15 +193,18 @@ fn of_stuck_pods(seen: &Observation) -> Vec<Reason> {
     seen.stuck_pods.iter().map(reason).collect()
 }
 
-/// Whether there is a leader, and every volume can do without `node`.
+/// Whether there is a leader, and every volume can do without `node`. A replica on a node that does
+/// not respond may be gone too, so it does not count.
 fn is_removable(seen: &Observation, node: &Node) -> bool {
-    let mut unavailable = seen
-        .cluster
-        .volumes
-        .iter()
-        .filter(|it| in_sync(it) == 0 && it.state() != VolumeState::Deleting);
-    seen.leader_error.is_none()
-        && !unavailable.any(|it| it.replicas.iter().any(|r| r.in_sync && r.node == node.node))
+    let needs_node = |volume: &Volume| {
+        let is_here =
+            volume.replicas.iter().any(|replica| replica.in_sync && replica.node == node.node);
+        let is_elsewhere = volume.replicas.iter().any(|replica| {
+            replica.status() == ReplicaStatus::InSync && seen.report(replica.node).is_some()
+        });
+        is_here && !is_elsewhere && volume.state() != VolumeState::Deleting
+    };
+    seen.leader_error.is_none() && !seen.cluster.volumes.iter().any(needs_node)
 }
 
 /// How many nodes have a replica of `volume` or could take one now.
@@ -230,7 +236,11 @@ fn quorum(seen: &Observation) -> Option<Reason> {
     let voters = seen.cluster.nodes.iter().filter(|node| node.raft_role() == RaftRole::Voter);
     let all = voters.clone().count();
     if seen.leader_error.is_some() {
-        if let Some(report) = seen.reports.values().flatten().find(|it| !it.suspended.is_empty()) {
+        // A recovery cannot be undone. It is advised only if the nodes themselves have no leader.
+        let mut reports = seen.reports.values().flatten();
+        let knows_leader =
+            reports.clone().any(|report| report.leader != 0 && report.suspended.is_empty());
+        if !knows_leader && let Some(report) = reports.find(|report| !report.suspended.is_empty()) {
             let text = format!(
                 "no leader responds, and node {} cannot vote: {}",
                 report.name, report.suspended
@@ -242,7 +252,13 @@ fn quorum(seen: &Observation) -> Option<Reason> {
             "no leader responds, so volumes cannot be checked; {responding} of {all} voters respond"
         );
         let reason = Reason::new(Condition::NoLeader, text);
-        let next = if responding > all / 2 { REPAIR_NETWORK.to_owned() } else { reason.next };
+        let next = if knows_leader {
+            CHECK_AGAIN.to_owned()
+        } else if responding > all / 2 {
+            REPAIR_NETWORK.to_owned()
+        } else {
+            reason.next
+        };
         return Some(Reason { next, ..reason });
     }
     if all == 2 {
@@ -311,12 +327,27 @@ fn duplicates(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
 }
 
 /// Pools are assessed from the node's own report, because a new leader has no figures yet.
-fn of_pools(seen: &Observation, node: &Node) -> Vec<(Condition, String)> {
+fn of_pools(seen: &Observation, node: &Node) -> Vec<Reason> {
     let report = seen
         .report(node.node)
         .filter(|it| it.suspended.is_empty() && node.state() != NodeState::Down);
     let pools = report.map_or(&[][..], |report| &report.pools);
-    pools.iter().filter_map(|pool| of_pool(&pool.label(&node.name, pools), pool)).collect()
+    let mut reasons = Vec::new();
+    for pool in pools {
+        let Some((condition, text)) = of_pool(&pool.label(&node.name, pools), pool) else {
+            continue;
+        };
+        let mut reason = Reason { node: Some(node.node), ..Reason::new(condition, text) };
+        if matches!(condition, Condition::PoolFull | Condition::PoolNearlyFull)
+            && let Some(contents) = seen.pool_contents.get(&pool.pool_id)
+        {
+            reason.text += &format!(" ({})", contents.describe());
+            reason.next = contents.advice(pool);
+        }
+        reason.next = reason.next.replace("NODE", &node.name);
+        reasons.push(reason);
+    }
+    reasons
 }
 
 fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {
@@ -370,8 +401,18 @@ fn orphans(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     Some((Condition::Orphans, format!("the pool of {} holds orphans: {named}", node.name)))
 }
 
-/// Whether a node that is up has data of a volume, in whatever state.
+/// Whether a node that is up has data of a volume, in whatever state, and no in-sync replica is
+/// merely cut off from the leader.
 fn can_be_salvaged(seen: &Observation, volume: &Volume) -> bool {
+    let is_cut_off = |node: &&Node| {
+        node.state() == NodeState::Down
+            && seen.report(node.node).is_some_and(|report| report.suspended.is_empty())
+    };
+    for node in seen.cluster.nodes.iter().filter(is_cut_off) {
+        if volume.replicas.iter().any(|replica| replica.in_sync && replica.node == node.node) {
+            return false;
+        }
+    }
     let up = seen.cluster.nodes.iter().filter(|node| node.state() == NodeState::Up);
     let mut present =
         up.filter_map(|node| seen.report(node.node)).flat_map(|it| &it.stale_replicas);
@@ -510,6 +551,60 @@ mod tests {
         assert_eq!(texts, [text]);
         seen.cluster.stalled_jobs = vec![job; 100];
         assert_eq!(assess(&seen).reasons.len(), MAX_NAMED + 1);
+    }
+
+    #[test]
+    fn irreversible_advice_needs_certain_facts() {
+        fn no_quorum(seen: &mut Observation) {
+            seen.leader_error = Some("no answer".into());
+            silence(seen, 2);
+            silence(seen, 3);
+        }
+        fn rejoining(seen: &mut Observation) {
+            seen.leader_error = Some("no answer".into());
+            report(seen, 2).suspended = "its log is lost".into();
+        }
+        fn only_stale(seen: &mut Observation) {
+            take_down(seen, 2);
+            seen.cluster.volumes[0].replicas[0].in_sync = false;
+            seen.cluster.volumes[0].replicas[0].set_status(ReplicaStatus::Stale);
+            report(seen, 1).stale_replicas.push(String::new());
+        }
+        type Change = fn(&mut Observation);
+        // A state that justifies the command, and a fact that casts doubt on it.
+        let cases: &[(Change, &str, Change)] = &[
+            (no_quorum, "cluster recover", |seen| report(seen, 1).leader = 2),
+            (rejoining, "cluster recover", |seen| report(seen, 1).leader = 3),
+            (|seen| take_down(seen, 2), "--force", |seen| silence(seen, 1)),
+            (only_stale, "volume salvage", |seen| {
+                seen.reports.insert(2, Ok(GetNodeResponse::default()));
+            }),
+        ];
+        for (damage, command, doubt) in cases {
+            let is_advised = |seen: &Observation| {
+                assess(seen).reasons.iter().any(|reason| reason.next.contains(command))
+            };
+            let mut seen = healthy();
+            damage(&mut seen);
+            assert!(is_advised(&seen), "{command}");
+            doubt(&mut seen);
+            assert!(!is_advised(&seen), "{command}");
+        }
+    }
+
+    #[test]
+    fn full_pool_names_its_contents() {
+        let mut seen = healthy();
+        report(&mut seen, 3).pools[0].free_bytes = 0;
+        let contents =
+            crate::Contents { volumes: 55 << 30, backups: 45 << 30, ..Default::default() };
+        seen.pool_contents.insert("p3".into(), contents);
+        let reason = assess(&seen).reasons.remove(0);
+        assert_eq!(
+            reason.text,
+            "the pool of n3 is full (volumes take 55 GiB, the backups' own snapshots take 45 GiB)"
+        );
+        assert!(reason.next.contains("holdfast-backup/") && !reason.next.contains("replica move"));
     }
 
     #[test]

@@ -8,12 +8,13 @@ mod failover;
 mod pending;
 #[cfg(test)]
 mod tests;
+mod warnings;
 
 use crate::cause::Cause;
 use crate::condition::{Condition, Health};
 use crate::kubernetes::{
     DRIVER, Kubernetes, claims, class_name, full_name, has_terminated, is_condition_true,
-    is_fenced, items, text, warning_text,
+    is_fenced, items, text,
 };
 use crate::observation::{Observation, in_sync, label, size};
 use crate::paths::{self, Path};
@@ -73,9 +74,14 @@ impl Finding {
 
     /// Explains the first message that the table recognises, or else reports the first message.
     fn of_messages(messages: &[String]) -> Option<Self> {
+        Self::of_messages_or(table::UNKNOWN, messages)
+    }
+
+    /// Like [`Self::of_messages`], with the row for a message that the table does not recognise.
+    fn of_messages_or(fallback: Cause, messages: &[String]) -> Option<Self> {
         let known =
             messages.iter().find_map(|message| Some(Self::new(recognise(message)?, message)));
-        known.or_else(|| Some(Self::new(table::UNKNOWN, messages.first()?)))
+        known.or_else(|| Some(Self::new(fallback, messages.first()?)))
     }
 
     fn causing(self, effect: &str) -> Self {
@@ -169,23 +175,6 @@ impl Case<'_> {
         self.reasons.iter().find(|reason| reason.node == Some(node))
     }
 
-    /// Explains the warnings that nodes have raised in the last few minutes. `about` selects them
-    /// by node id and volume id.
-    fn notices(&self, about: impl Fn(u64, &str) -> bool) -> Option<Finding> {
-        let mut messages = Vec::new();
-        for report in self.seen.reports.values().flatten() {
-            let notices = report
-                .notices
-                .iter()
-                .rev()
-                // The current state shows a pause while it lasts, and its warning outlives it.
-                .filter(|n| n.reason != ErrorCode::IoPaused.name())
-                .filter(|n| n.warning && about(report.node, &n.volume_id));
-            messages.extend(notices.map(|notice| warning_text(&notice.reason, &notice.message)));
-        }
-        Finding::of_messages(&messages)
-    }
-
     fn node(&self, name: &str) -> Option<Finding> {
         let member = self.seen.node(name).map(|node| node.node);
         let mut lines = Vec::new();
@@ -226,8 +215,11 @@ impl Case<'_> {
     }
 
     fn volume(&self, volume: &Volume) -> Option<Finding> {
+        let claim = self.kubernetes.find(CLAIM, &volume.claim);
+        let claim = claim.filter(|claim| self.volume_of(claim) == Some(volume));
         let finding = self
             .blocker(volume)
+            .or_else(|| self.change(claim?))
             .or_else(|| self.not_replaced(volume))
             .or_else(|| self.obstacle(volume))
             .or_else(|| self.degradation(volume))
@@ -385,16 +377,6 @@ impl Case<'_> {
         Answer { subject: format!("claim {name} is {phase}{more}"), finding }
     }
 
-    /// What blocks a claim that is being expanded or modified.
-    fn change(&self, claim: &Value) -> Option<Finding> {
-        let changes =
-            |c: &Value| ["Resiz", "Modify"].iter().any(|word| text(c, "/type").contains(word));
-        items(claim, "/status/conditions").iter().find(|c| changes(c))?;
-        let mut warnings = self.kubernetes.warnings(claim);
-        warnings.retain(|warning| !warning.starts_with("ProvisioningFailed"));
-        Finding::of_messages(&warnings)
-    }
-
     fn pod(&self, pod: &Value) -> Answer {
         let (name, node) = (full_name(pod), text(pod, "/spec/nodeName"));
         let phase = match text(pod, "/metadata/deletionTimestamp") {
@@ -486,11 +468,20 @@ impl Case<'_> {
         warnings.retain(|w| {
             !w.starts_with("FailedScheduling") && !table::ATTACHED_ELSEWHERE.explains(w)
         });
+        // The caller has found that all volumes of the pod are usable now.
+        let (over, current): (Vec<_>, Vec<_>) = warnings.into_iter().partition(|warning| {
+            self.is_superseded(warning)
+                || table::NOT_READY.explains(warning)
+                || table::FENCING.explains(warning)
+        });
         claims
             .iter()
             .find_map(|claim| self.attached_elsewhere(claim, node))
-            .or_else(|| Finding::of_messages(&warnings))
+            .or_else(|| Finding::of_messages(&current))
             .or_else(|| self.node(node))
+            .or_else(|| {
+                over.first().map(|_| Finding::new(table::RESOLVED, table::RESOLVED.symptom))
+            })
     }
 
     fn attached_elsewhere(&self, claim: &Value, here: &str) -> Option<Finding> {

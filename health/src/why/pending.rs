@@ -25,6 +25,8 @@ impl Case<'_> {
         let name = full_name(claim);
         let mut messages = self.kubernetes.warnings(claim);
         messages.retain(|message| !table::NO_CLASS.explains(message));
+        let had_errors = !messages.is_empty();
+        messages.retain(|message| !self.is_superseded(message));
         if class["volumeBindingMode"] == "WaitForFirstConsumer" {
             let Some(pod) = self.kubernetes.users(&name).next() else {
                 return Finding::new(table::NO_CONSUMER, "no pod uses it");
@@ -51,6 +53,7 @@ impl Case<'_> {
                 Finding { facts: self.capacity_report(claim, class), ..found }
             }
             Some(found) => found,
+            None if had_errors => Finding::new(table::RESOLVED, table::RESOLVED.symptom),
             None => Finding::new(table::NO_PROVISIONER, "no error has been reported"),
         }
     }

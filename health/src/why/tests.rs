@@ -244,3 +244,83 @@ fn stalled_job_is_explained_with_its_last_error() {
         }
     }
 }
+
+fn with_reason(reason: &str, mut event: Value) -> Value {
+    event["reason"] = reason.into();
+    event
+}
+
+#[test]
+fn refused_expansion_is_reported_and_stale_events_are_not() {
+    let refusal = ErrorCode::InsufficientCapacity.tag("n2 has no capacity");
+    let condition = |kind: &str, message: &str| json!([{ "type": kind, "message": message }]);
+    // The claim's capacity and conditions, an Event of the resizer, and parts of the facts and advice.
+    let rows = [
+        (
+            "10Gi",
+            condition("ControllerResizeError", &refusal),
+            "",
+            Some(("no capacity", "Free up")),
+        ),
+        ("10Gi", condition("Resizing", ""), &refusal, Some(("no capacity", "Free up"))),
+        ("10Gi", json!([]), "any other error", Some(("any other error", "ask for less"))),
+        ("10Gi", condition("Resizing", ""), "", Some(("from 10Gi to 20Gi", "are running"))),
+        ("10Gi", condition("FileSystemResizePending", ""), &refusal, Some(("filesystem", "a pod"))),
+        ("20Gi", condition("Resizing", ""), &refusal, None),
+    ];
+    for (capacity, conditions, error, expected) in rows {
+        let mut kubernetes = shop();
+        let data =
+            kubernetes.objects.iter_mut().find(|object| object["metadata"]["uid"] == "data-pg-0");
+        let status = &mut data.unwrap()["status"];
+        status["capacity"]["storage"] = capacity.into();
+        status["conditions"] = conditions;
+        kubernetes.objects.push(with_reason("ReplicasMissing", warning("data-pg-0", 9, "1 of 2")));
+        if !error.is_empty() {
+            kubernetes
+                .objects
+                .push(with_reason("VolumeResizeFailed", warning("data-pg-0", 1, error)));
+        }
+        for name in ["pod/pg-0", "claim/data-pg-0", "volume/pvc-1"] {
+            match (why(&healthy(), &kubernetes, name).unwrap().finding, expected) {
+                (None, None) => {}
+                (Some(found), Some((facts, next))) => {
+                    assert!(found.facts.contains(facts) && found.next.contains(next), "{found:?}");
+                    assert!(!found.facts.contains("ReplicasMissing"), "{found:?}");
+                }
+                (found, _) => panic!("{name}: expected {expected:?}, found {found:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn error_whose_cause_is_over_gets_no_remedy_for_it() {
+    for code in [ErrorCode::NoQuorum, ErrorCode::NodeDown, ErrorCode::NoReplicaAvailable] {
+        let mut kubernetes = shop();
+        kubernetes.objects.retain(|object| object["kind"] != "Event");
+        for uid in ["beside", "large"] {
+            kubernetes.objects.push(warning(uid, 1, &code.tag("earlier")));
+        }
+        for name in ["pod/beside", "claim/large"] {
+            let found = why(&healthy(), &kubernetes, name).unwrap().finding.unwrap();
+            assert_eq!(found.next, table::RESOLVED.next, "{code} {name}");
+        }
+    }
+}
+
+#[test]
+fn notice_has_advice_unless_the_state_contradicts_it() {
+    for (reason, expected) in [
+        ("MetadataDiverged", None),
+        ("FilesystemNearlyFull", None),
+        ("CertificateNotRenewed", Some(table::OWN_WARNING.next)),
+    ] {
+        let mut seen = healthy();
+        let notice =
+            client::api::Notice { reason: reason.into(), warning: true, ..Default::default() };
+        report(&mut seen, 1).notices.push(notice);
+        let found = why(&seen, &shop(), "n1").unwrap().finding;
+        assert_eq!(found.map(|found| found.next).as_deref(), expected, "{reason}");
+    }
+}

@@ -19,11 +19,11 @@ use metrics::Access;
 use proto::claims::claims_server::ClaimsServer;
 use proto::csi::identity_server::IdentityServer;
 use serde::Deserialize;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use web_server::WebServer;
-use webhook::Placement;
+use webhook::{Drains, Placement};
 
 /// Holdfast's controllers: failover, the admission webhook, the CA, backup schedules, the metrics
 /// exporter and the web UI. Each runs only if its flags are set.
@@ -40,6 +40,10 @@ struct Arguments {
     /// Check whether the instance at --endpoint is ready, and exit with status 0 if it is.
     #[arg(long)]
     probe: bool,
+    /// Only run as a node's guard pod, which is ready while the webhook's Service at this address
+    /// accepts connections.
+    #[arg(long, value_name = "IP")]
+    guard: Option<IpAddr>,
     #[command(flatten)]
     settings: Settings,
 }
@@ -98,6 +102,10 @@ csi_common::settings! { Settings {
     /// DNS name for the webhook's certificate, such as holdfast-placement.holdfast-system.svc.
     #[arg(long, value_name = "NAME")]
     placement_name: String,
+    /// Make the drain of a node wait while the cluster needs it. Requires --placement and
+    /// --ca-namespace [default: off]
+    #[arg(long, value_name = "on|off")]
+    drain_protection: Switch,
     /// Serve the web UI without TLS on this loopback address, such as 127.0.0.1:7440, for `kubectl
     /// port-forward` or `ssh -L`.
     #[arg(long, value_name = "IP:PORT")]
@@ -117,6 +125,8 @@ csi_common::settings! { Settings {
     kubeconfig: PathBuf,
 } }
 
+/// The port of the Service holdfast-placement.
+const WEBHOOK_SERVICE_PORT: u16 = 443;
 /// Seconds accepted for `gone_after_seconds`.
 const GONE_AFTER: core::ops::RangeInclusive<u64> = 60..=30 * 86_400;
 
@@ -137,7 +147,11 @@ enum Scheme {
 }
 
 fn main() -> anyhow::Result<()> {
-    let Arguments { config, probe, settings } = Arguments::parse();
+    let Arguments { config, probe, guard, settings } = Arguments::parse();
+    if let Some(service) = guard {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        return Ok(runtime.block_on(webhook::run_guard((service, WEBHOOK_SERVICE_PORT).into()))?);
+    }
     let settings = settings.or(read_config(config.as_deref())?);
     let endpoint = settings.endpoint.context("--endpoint is missing")?;
     if probe {
@@ -193,6 +207,11 @@ fn main() -> anyhow::Result<()> {
         !backups || (failover.is_some() && ca.is_some()),
         "--backups on needs --failover on and --ca-namespace"
     );
+    let guard_namespace = match settings.drain_protection.unwrap_or_default() {
+        Switch::Off => None,
+        Switch::On if placement.is_some() && ca.is_some() => ca.clone(),
+        Switch::On => anyhow::bail!("--drain-protection on needs --placement and --ca-namespace"),
+    };
     csi_common::serve(&endpoint, settings.log.as_deref(), || async {
         let [credentials, failover_credentials] = match ca {
             Some(namespace) => start_ca(namespace, kubeconfig.as_deref(), settings.csi_credentials)
@@ -231,7 +250,12 @@ fn main() -> anyhow::Result<()> {
                 let placement = Placement::new(failover.subscribe(), settings.node_name);
                 tokio::spawn(placement.clone().reschedule_stuck_pods());
                 tokio::spawn(placement.clone().warn_about_new_pods());
-                let serving = placement.serve(address, name);
+                let drains = guard_namespace
+                    .map(|namespace| Drains::new(failover.subscribe(), client.clone(), namespace));
+                if let Some(drains) = &drains {
+                    supervise("drain", drains.clone().maintain_guards());
+                }
+                let serving = placement.serve(address, name, drains);
                 tokio::spawn(async move {
                     if let Err(error) = serving.await {
                         tracing::error!(%error, "cannot start the admission webhook; new pods will not be placed near their volumes");

@@ -28,6 +28,8 @@ metadata:
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
+  # Controllers that do not work must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
 ---
 # Source: holdfast/templates/20-rbac.yaml
@@ -64,6 +66,15 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+---
+# Source: holdfast/templates/42-guard.yaml
+# The controllers record here which nodes have been drained.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-guard
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
@@ -483,6 +494,20 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, patch]}
 ---
+# Source: holdfast/templates/42-guard.yaml
+# RBAC cannot restrict `create` to a name.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-guard
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-guard], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-guard], verbs: [get, patch]}
+- {apiGroups: [""], resources: [pods], verbs: [create]}
+- {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create]}
+---
 # Source: holdfast/templates/80-backups.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -513,6 +538,18 @@ metadata:
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-controller}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
+
+---
+# Source: holdfast/templates/42-guard.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-guard
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-guard}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 
@@ -784,6 +821,7 @@ spec:
         - --metrics-scheme=https
         - --placement=[::]:7430
         - --placement-name=holdfast-placement.holdfast-system.svc
+        - --drain-protection=on
         # Plain HTTP, only for `kubectl port-forward`.
         - --web=127.0.0.1:7440
         - --web-tls=[::]:7443
@@ -883,6 +921,32 @@ webhooks:
   matchConditions:
   - name: has-a-claim
     expression: has(object.spec.volumes) && object.spec.volumes.exists(volume, has(volume.persistentVolumeClaim))
+- name: drain.holdfast.dev
+  admissionReviewVersions: [v1]
+  sideEffects: NoneOnDryRun
+  # Without an answer, the guard's PodDisruptionBudget refuses the eviction for as long as any controller runs.
+  failurePolicy: Ignore
+  timeoutSeconds: 8
+  clientConfig:
+    service: {name: holdfast-placement, namespace: holdfast-system, path: /guard-eviction}
+  namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+  rules:
+  - {apiGroups: [""], apiVersions: [v1], resources: [pods/eviction], operations: [CREATE], scope: Namespaced}
+  matchConditions:
+  - name: is-a-guard
+    expression: request.name.startsWith("holdfast-guard-")
+- name: guard.holdfast.dev
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  # If the API server cannot reach the webhook, a guard could never be evicted. So none is created.
+  failurePolicy: Fail
+  timeoutSeconds: 2
+  clientConfig:
+    service: {name: holdfast-placement, namespace: holdfast-system, path: /guard-creation}
+  namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+  objectSelector: {matchLabels: {app.kubernetes.io/component: guard}}
+  rules:
+  - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
 ---
 # Source: holdfast/templates/10-driver.yaml
 apiVersion: storage.k8s.io/v1
@@ -899,6 +963,37 @@ spec:
   fsGroupPolicy: File
   seLinuxMount: true
   volumeLifecycleModes: [Persistent]
+---
+# Source: holdfast/templates/42-guard.yaml
+# The controllers keep a pod from this template on each node. A drain has to evict it, and waits until they allow that.
+apiVersion: v1
+kind: PodTemplate
+metadata:
+  name: holdfast-guard
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+template:
+  metadata:
+    labels: {"app.kubernetes.io/component":"guard","app.kubernetes.io/name":"holdfast"}
+    annotations: {}
+  spec:
+    priorityClassName: "system-node-critical"
+    imagePullSecrets: []
+    nodeSelector: {"kubernetes.io/os":"linux"}
+    tolerations: [{"operator":"Exists"},{"key":"holdfast.dev/fenced","operator":"Exists"}]
+    # The guard of a node that is down must not delay its drain.
+    terminationGracePeriodSeconds: 0
+    automountServiceAccountToken: false
+    securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+    containers:
+    - name: guard
+      image: localhost/holdfast:0.3.0
+      imagePullPolicy: IfNotPresent
+      command: [/usr/bin/holdfast-controller, --guard=$(HOLDFAST_PLACEMENT_SERVICE_HOST)]
+      securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+      resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
+      # The port closes when no controller has been reachable for 30 s. An unready guard can be evicted.
+      readinessProbe: {tcpSocket: {port: 7431}, periodSeconds: 3, timeoutSeconds: 3}
 ---
 # Source: holdfast/templates/80-backups.yaml
 # The pod of each backup, restore and pruning. The controller sets its arguments and volumes.

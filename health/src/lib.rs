@@ -15,6 +15,7 @@ mod damage;
 pub mod drain;
 mod filesystems;
 pub mod kubernetes;
+pub mod maintenance;
 mod observation;
 mod observer;
 mod paths;

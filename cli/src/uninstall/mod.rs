@@ -104,7 +104,9 @@ pub fn uninstall(
     cluster.detached(&installation)?;
     step(2, "stopping the controllers");
     cluster.delete(&["deployment", "holdfast-controller"])?;
-    cluster.wait_for_pods("app.kubernetes.io/component=controller")?;
+    // The guard pods and their budgets are deleted with their owner.
+    cluster.delete(&["podtemplate", "holdfast-guard"])?;
+    cluster.wait_for_pods("app.kubernetes.io/component in (controller,guard)")?;
     cluster.release_volumes()?;
     step(3, "stopping the node daemons");
     cluster.delete(&["daemonset", "holdfast-node", "holdfast-devices"])?;

@@ -70,7 +70,7 @@ pub enum CallError {
 }
 
 impl CallError {
-    fn code(&self) -> Option<u16> {
+    pub(crate) fn code(&self) -> Option<u16> {
         match self {
             Self::Api { source, .. } => match source.as_ref() {
                 kube::Error::Api(status) => Some(status.code),

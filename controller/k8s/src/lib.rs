@@ -8,6 +8,7 @@ mod affinity;
 mod api;
 mod cache;
 mod event;
+mod guards;
 mod provisioning;
 mod state;
 mod views;
@@ -16,6 +17,7 @@ pub use affinity::{AllowedNodes, PINNED_NODE, names_its_node, unpin};
 pub use api::{CallError, ConnectError, Deletion, Kubernetes};
 pub use cache::Cache;
 pub use event::{EventSpec, EventTarget};
+pub use guards::{Guard, Guards, Versioned};
 pub use state::{Published, View, Volumes, can_serve, is_down, is_up};
 pub use views::{
     Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,

@@ -9,13 +9,19 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// The fields of an AdmissionReview's request that the webhook reads.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
 pub struct Request {
     /// Must be returned in the response.
     pub uid: String,
     /// The pod's namespace, which may be missing from the pod itself.
     #[serde(default)]
     pub namespace: String,
+    /// The pod's name, in an eviction.
+    #[serde(default)]
+    pub name: String,
+    /// Whether the request must have no side effects.
+    #[serde(default, rename = "dryRun")]
+    pub dry_run: bool,
     /// The pod as received, including fields that this version does not know.
     #[serde(default)]
     pub object: Value,
@@ -194,7 +200,12 @@ mod tests {
 
     #[test]
     fn an_answer_carries_the_patch_in_base64() {
-        let request = Request { uid: "u".into(), namespace: "db".into(), object: json!({}) };
+        let request = Request {
+            uid: "u".into(),
+            namespace: "db".into(),
+            object: json!({}),
+            ..Request::default()
+        };
         let response = answer(&request, &Advice::default())["response"].clone();
         assert_eq!(response, json!({ "uid": "u", "allowed": true }));
         let response = answer(&request, &pinned("n1"))["response"].clone();

@@ -7,20 +7,26 @@
 //! whose pin has become wrong is deleted and recreated (`reschedule`). A new pod that could not
 //! fail over gets an Event (`warnings`).
 //!
-//! Nothing depends on the webhook: without a response within one second, Kubernetes schedules the
+//! No pod depends on the webhook: without a response within one second, Kubernetes schedules the
 //! pod as usual. It needs permission to list, watch and delete pods, to create Events, and to get
 //! and patch its own MutatingWebhookConfiguration.
+//!
+//! The same server makes the drain of a node wait while the cluster needs it (`drain`, `guard`).
 #![forbid(unsafe_code)]
 
 mod admission;
 mod advice;
 mod certificate;
+mod drain;
 mod fit;
+mod guard;
 mod reschedule;
 mod scheduler;
 mod server;
 mod warnings;
 
+pub use drain::Drains;
+pub use guard::run_guard;
 pub use server::{Placement, ServeError};
 
 /// The webhook ignores a pod whose annotation has the value [`PLACEMENT_DISABLED`].

@@ -1,6 +1,6 @@
 //! The HTTPS server that answers the API server's AdmissionReviews.
 //!
-//! A request never causes a call to Kubernetes or Holdfast. The answer comes from the failover
+//! The review of a new pod causes no call to Kubernetes or Holdfast. The answer comes from the failover
 //! controller's last view and from a watch cache of pods, and both can be behind:
 //!
 //! | state | answer |
@@ -15,6 +15,7 @@
 use crate::admission::{Candidate, Review, answer};
 use crate::advice::Advice;
 use crate::certificate::{CertificateError, Identity, RENEW_AFTER};
+use crate::drain::{Drains, review_creation, review_eviction};
 use axum::body::Bytes;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -38,7 +39,7 @@ use tokio_rustls::rustls::ServerConfig;
 #[cfg(test)]
 mod tests;
 
-/// The API server waits one second for an answer, and accepts objects of up to 3 MiB. There is no
+/// The API server waits up to 8 s for an answer, and accepts objects of up to 3 MiB. There is no
 /// keep-alive, because a kept connection could lead to an instance that is down.
 const LIMITS: Limits = Limits {
     connections: 32,
@@ -46,7 +47,7 @@ const LIMITS: Limits = Limits {
     handshake_timeout: Duration::from_secs(2),
     header_timeout: Duration::from_secs(2),
     keep_alive: None,
-    lifetime: Duration::from_secs(2),
+    lifetime: Duration::from_secs(8),
     body_bytes: 4 << 20,
 };
 /// An older view of the cluster is not used.
@@ -102,9 +103,14 @@ impl Placement {
         self.kubernetes().emit(&note, &self.here, Timestamp::now()).await
     }
 
-    /// Serves the webhook on `address`, with a certificate for the DNS name `name`. Returns only if
-    /// it cannot start.
-    pub async fn serve(self, address: SocketAddr, name: String) -> Result<(), ServeError> {
+    /// Serves the webhook on `address`, with a certificate for the DNS name `name`. With `drains`,
+    /// it also reviews guard pods. Returns only if it cannot start.
+    pub async fn serve(
+        self,
+        address: SocketAddr,
+        name: String,
+        drains: Option<Drains>,
+    ) -> Result<(), ServeError> {
         let explain = |error| ServeError::Listen(address, error);
         let socket = listener::bind(address).await.map_err(explain)?;
         let identity = Identity::new(&name)?;
@@ -112,7 +118,13 @@ impl Placement {
         tokio::spawn(self.clone().maintain_certificate(name, identity, config.clone()));
         tokio::spawn(self.clone().watch_pods());
         let handshake = move |stream| listener::tls(Arc::clone(&config.borrow()), stream);
-        listener::serve(socket, LIMITS, handshake, self.router()).await;
+        let mut router = self.router();
+        if let Some(drains) = drains {
+            router = router
+                .route("/guard-creation", post(review_creation))
+                .route("/guard-eviction", post(review_eviction).with_state(drains));
+        }
+        listener::serve(socket, LIMITS, handshake, router).await;
         Ok(())
     }
 

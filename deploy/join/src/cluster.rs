@@ -3,7 +3,7 @@
 use crate::files::control;
 use crate::registry::Registry;
 use anyhow::{Result, ensure};
-use client::api::{GetClusterResponse, NodeState};
+use client::api::GetClusterResponse;
 use client::credentials::Credentials;
 use client::{CONNECT_TIMEOUT, Client};
 use core::time::Duration;
@@ -57,34 +57,12 @@ pub async fn view(members: &[String], credentials: Option<&Credentials>) -> GetC
     })
 }
 
-/// The name of a down node, for which a restart of node `own` should wait. A node that is down
-/// itself waits for none: it has nothing to interrupt, and the restart may be its repair.
-#[must_use]
-pub fn blocks_restart(view: &GetClusterResponse, own: u64) -> Option<&str> {
-    let down = || view.nodes.iter().filter(|it| it.state() == NodeState::Down);
-    down().next().filter(|_| down().all(|it| it.node != own)).map(|it| it.name.as_str())
-}
-
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use csi_common::fake::FakeControl;
     use tokio::net::TcpSocket;
-
-    #[test]
-    fn only_a_node_that_is_up_waits_for_down_nodes() {
-        let node = |(node, state): (u64, NodeState)| client::api::Node {
-            node,
-            name: format!("n{node}"),
-            state: state.into(),
-            ..Default::default()
-        };
-        let nodes =
-            (1..).zip([NodeState::Up, NodeState::Down, NodeState::Down]).map(node).collect();
-        let view = GetClusterResponse { nodes, ..Default::default() };
-        assert_eq!([1, 2, 3].map(|own| blocks_restart(&view, own)), [Some("n2"), None, None]);
-    }
 
     #[tokio::test]
     async fn unreachable_nodes_do_not_hide_the_reachable_one() {

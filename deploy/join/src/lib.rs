@@ -5,7 +5,8 @@
 //! Reading order: `registry` (the agreed state, without I/O), `object` (its storage in one
 //! ConfigMap, updated by compare-and-set), `pool` (the pool's device), `inspect` (its contents),
 //! `files` (the files on the node), `certificate`, `cluster` (requests to the running cluster).
-//! `leave` is the reverse. `handover` passes the daemons from a node's old pod to its new one.
+//! `leave` is the reverse. `handover` passes the daemons from a node's old pod to its new one, once
+//! `update` allows it.
 #![forbid(unsafe_code)]
 
 pub mod certificate;
@@ -19,3 +20,4 @@ pub mod object;
 pub mod pool;
 pub mod pool_file;
 pub mod registry;
+pub mod update;

@@ -8,7 +8,6 @@ use client::credentials::Credentials;
 use join::certificate::Controllers;
 use join::cluster;
 use join::files::{self, PoolEntry, control};
-use join::handover::Role;
 use join::inspect::{self, Contents};
 use join::network::Subnet;
 use join::object::Object;
@@ -127,11 +126,13 @@ async fn run(arguments: Arguments) -> Result<()> {
         }
         node.may_bootstrap = true;
     }
-    let mut blocker = None;
     let (mut registry, credentials, view) = loop {
         let registry = enter(&arguments, &object, &node).await?;
         let entry = &registry.nodes[name];
         let credentials = controllers.obtain(directory, registry.cluster, entry.number).await?;
+        if entry.prepared {
+            join::update::wait_until_safe(name, &cluster::members(&registry), &credentials).await;
+        }
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.
         let view = if entry.prepared {
@@ -139,20 +140,6 @@ async fn run(arguments: Arguments) -> Result<()> {
         } else {
             GetClusterResponse::default()
         };
-        // Kubernetes continues an update with maxSurge however many other nodes are down.
-        if !view.nodes.is_empty() {
-            blocker = cluster::blocks_restart(&view, entry.number).map(str::to_owned);
-        }
-        if let Some(down) = &blocker
-            && Role::new("replicator").is_taken().await
-        {
-            tracing::warn!(
-                "the update waits because node {down} is down; to update this node anyway, delete \
-                 its older holdfast-node pod"
-            );
-            tokio::time::sleep(4 * RETRY_INTERVAL).await;
-            continue;
-        }
         if !view.removed_nodes.contains(&entry.number) {
             break (registry, credentials, view);
         }

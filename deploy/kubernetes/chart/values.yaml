@@ -55,6 +55,9 @@ snapshots:
 backups:
   # Adds the definitions of targets, schedules and restores (docs/backup.md), and lets the controllers start Jobs in this namespace.
   enabled: true
+drainProtection:
+  # `kubectl drain` waits while its node has a volume's last in-sync replica or is needed for the quorum. Adds a small pod to each node.
+  enabled: true
 volumeAttributesClasses:
   # Adds classes that change a volume's replica count or pool class. Requires Kubernetes 1.34.
   enabled: false

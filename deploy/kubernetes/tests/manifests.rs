@@ -167,6 +167,10 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-backups", "snapshotschedules/status", "patch"),
     ("holdfast-backups", "persistentvolumeclaims", "create delete"),
     ("holdfast-backups", "jobs", "create delete list"),
+    ("holdfast-guard", "podtemplates", "get"),
+    ("holdfast-guard", "configmaps", "get patch"),
+    ("holdfast-guard", "pods", "create"),
+    ("holdfast-guard", "poddisruptionbudgets", "create list"),
     ("holdfast-web", "tokenreviews", "create"),
     ("holdfast-web", "subjectaccessreviews", "create"),
     ("holdfast-viewer", "clusters", "view"),
@@ -416,12 +420,19 @@ fn controller_may_modify_only_its_own_webhook() {
     let all = documents();
     let webhook = all.iter().find(|d| kind(d) == "MutatingWebhookConfiguration").unwrap();
     assert_eq!(webhook["metadata"]["name"], "holdfast-placement");
-    for webhook in webhook["webhooks"].as_array().unwrap() {
-        assert_eq!(
-            (&webhook["failurePolicy"], &webhook["timeoutSeconds"]),
-            (&"Ignore".into(), &1.into())
-        );
-    }
+    let [placement, drain, guard] = &webhook["webhooks"].as_array().unwrap()[..] else { panic!() };
+    assert_eq!(placement["failurePolicy"], "Ignore");
+    assert_eq!(placement["timeoutSeconds"], 1);
+    assert_eq!(drain["failurePolicy"], "Ignore");
+    // The only webhook that can fail a request sees nothing but Holdfast's guard pods.
+    assert_eq!(guard["objectSelector"]["matchLabels"]["app.kubernetes.io/component"], "guard");
+    assert!(guard["namespaceSelector"].to_string().contains("holdfast-system"));
+}
+
+#[test]
+fn drain_protection_can_be_switched_off() {
+    let text = generate("--set drainProtection.enabled=false").unwrap();
+    assert!(!text.contains("guard") && !text.contains("drain-protection"));
 }
 
 /// `kubectl drain` refuses to evict a pod with an emptyDir unless given an extra flag. It skips

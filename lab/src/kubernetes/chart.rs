@@ -18,6 +18,7 @@ const FILES: &[(&str, &str)] = embed![
     "templates/20-rbac.yaml",
     "templates/30-node.yaml",
     "templates/40-controller.yaml",
+    "templates/42-guard.yaml",
     "templates/45-web.yaml",
     "templates/50-snapshots.yaml",
     "templates/60-attributes.yaml",

@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 pub mod deployment;
+pub mod drain;
 pub mod fixture;
 pub mod ledger;
 pub mod postgres;

@@ -7,6 +7,8 @@ metadata:
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
+  # Controllers that do not work must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
 ---
 # The controllers publish the CA's fingerprint here. A node whose certificate is from another CA
@@ -49,6 +51,34 @@ webhooks:
   matchConditions:
   - name: has-a-claim
     expression: has(object.spec.volumes) && object.spec.volumes.exists(volume, has(volume.persistentVolumeClaim))
+{{- if .Values.drainProtection.enabled }}
+- name: drain.holdfast.dev
+  admissionReviewVersions: [v1]
+  sideEffects: NoneOnDryRun
+  # Without an answer, the guard's PodDisruptionBudget refuses the eviction for as long as any controller runs.
+  failurePolicy: Ignore
+  timeoutSeconds: 8
+  clientConfig:
+    service: {name: holdfast-placement, namespace: {{ .Release.Namespace }}, path: /guard-eviction}
+  namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}}
+  rules:
+  - {apiGroups: [""], apiVersions: [v1], resources: [pods/eviction], operations: [CREATE], scope: Namespaced}
+  matchConditions:
+  - name: is-a-guard
+    expression: request.name.startsWith("holdfast-guard-")
+- name: guard.holdfast.dev
+  admissionReviewVersions: [v1]
+  sideEffects: None
+  # If the API server cannot reach the webhook, a guard could never be evicted. So none is created.
+  failurePolicy: Fail
+  timeoutSeconds: 2
+  clientConfig:
+    service: {name: holdfast-placement, namespace: {{ .Release.Namespace }}, path: /guard-creation}
+  namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}}
+  objectSelector: {matchLabels: {app.kubernetes.io/component: guard}}
+  rules:
+  - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
+{{- end }}
 {{- if .Values.replaceStork }}
 - name: stork.holdfast.dev
   admissionReviewVersions: [v1]
@@ -119,6 +149,9 @@ spec:
         - --metrics-scheme={{ .Values.monitoring.scheme }}
         - --placement=[::]:7430
         - --placement-name=holdfast-placement.{{ .Release.Namespace }}.svc
+        {{- if .Values.drainProtection.enabled }}
+        - --drain-protection=on
+        {{- end }}
         # Plain HTTP, only for `kubectl port-forward`.
         - --web=127.0.0.1:7440
         - --web-tls=[::]:7443

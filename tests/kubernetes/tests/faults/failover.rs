@@ -3,6 +3,7 @@
 //! Failover times are printed but not checked. That Holdfast moved the pod, and not Kubernetes'
 //! eviction after five minutes, is shown by its taint and its Events.
 
+use kubernetes::drain::{Drain, GUARDS, wait_for_guards};
 use kubernetes::fixture::{FaultGuard, Fixture, Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
@@ -66,6 +67,7 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
     let postgres = database(cluster, &namespace, node);
     let Placed { before, uid, client, .. } = placed(cluster, &postgres);
     let ledger = Ledger::start(cluster, &namespace, &client).unwrap();
+    wait_for_guards(cluster).unwrap();
 
     let guard = FaultGuard(cluster, before.clone(), undo);
     let cut = cluster.fault(fault, &before).unwrap();
@@ -83,7 +85,18 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
         assert_health(cluster, &namespace, "ReplicasMissing", "1-of-2");
     }
 
+    // The drain selects only the guard, as on a node that has no other pod to evict.
+    let survivor = node_in_sync(cluster, &namespace, &client);
+    let mut cordons = cluster.cordons();
+    cordons.add(&survivor).unwrap();
+    let mut drain = Drain::start(cluster, &survivor, GUARDS).unwrap();
+    let reason = if degraded { format!("{name}/data-pg-0") } else { "the quorum".to_owned() };
+    drain.says(&reason).unwrap();
     drop(guard);
+    drain.finish().unwrap();
+    assert!(!is_degraded(cluster, &namespace, &client), "the drain waited for the resync");
+    drop(cordons);
+
     cluster.wait_healthy(TIMEOUT).unwrap();
     if degraded {
         assert_health(cluster, &namespace, "Healthy", "2-of-2");
@@ -92,11 +105,23 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
     println!("{name}: {} rows acknowledged, 0 lost, 0 phantom", record.acknowledged.len());
 }
 
-fn is_degraded(cluster: &Fixture, namespace: &Namespace, node: &str) -> bool {
+/// The database's volume, as the replicator on `node` lists it.
+fn volume(cluster: &Fixture, namespace: &Namespace, node: &str) -> serde_json::Value {
     let id = cluster.volume(&namespace.name, "data-pg-0").unwrap();
     let all = poll(TIMEOUT, || cluster.holdfast(node, &["volume", "list"]).ok()).unwrap();
-    let volume = all.as_array().unwrap().iter().find(|volume| volume["volume_id"] == *id);
-    volume.unwrap()["degraded"].as_bool().unwrap()
+    all.as_array().unwrap().iter().find(|volume| volume["volume_id"] == *id).unwrap().clone()
+}
+
+fn is_degraded(cluster: &Fixture, namespace: &Namespace, node: &str) -> bool {
+    volume(cluster, namespace, node)["degraded"].as_bool().unwrap()
+}
+
+/// A node with an in-sync replica of the database's volume.
+fn node_in_sync(cluster: &Fixture, namespace: &Namespace, node: &str) -> String {
+    let volume = volume(cluster, namespace, node);
+    let mut replicas = volume["replicas"].as_array().unwrap().iter();
+    let replica = replicas.find(|replica| replica["in_sync"] == true).unwrap();
+    replica["node_name"].as_str().unwrap().to_owned()
 }
 
 /// Checks that the health appears in the PersistentVolume's labels and in an Event of its claim.

@@ -1,6 +1,7 @@
 //! Clusters of one and of two nodes.
 
 use super::support::{Lab, POOL, helm};
+use kubernetes::drain::{Drain, GUARDS, wait_for_guards};
 use kubernetes::fixture::Namespace;
 use kubernetes::postgres::{Postgres, Spec};
 
@@ -23,6 +24,17 @@ fn small_cluster_works_with_the_defaults() {
     lab.run("kubectl holdfast preflight");
     pools_follow_the_values(&lab, nodes);
     postgres.sql(0, "insert into rows select * from rows").unwrap();
+    drain_of_the_voter_warns_and_goes_through(&lab);
+}
+
+fn drain_of_the_voter_warns_and_goes_through(lab: &Lab) {
+    wait_for_guards(&lab.0).unwrap();
+    let status = lab.0.holdfast("n1", &["cluster", "status"]).unwrap();
+    let mut members = status["nodes"].as_array().unwrap().iter();
+    let voter = members.find(|member| member["raft_role"] == "voter").unwrap();
+    let mut drain = Drain::start(&lab.0, voter["name"].as_str().unwrap(), GUARDS).unwrap();
+    drain.says("only voter").unwrap();
+    drain.finish().unwrap();
 }
 
 /// Adds a second pool, expands it, and takes the first one away under a running database.

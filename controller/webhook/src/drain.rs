@@ -1,0 +1,165 @@
+//! Makes `kubectl drain` wait while the cluster needs the node
+//! (docs/decisions/0090-safe-maintenance.md).
+//!
+//! Each node has a guard pod, which a drain has to evict and which a PodDisruptionBudget protects.
+//! The API server first asks this webhook. It either refuses and says why, or records the drain and
+//! deletes the pod. If the API server gets no answer, the budget refuses while the pod is ready.
+
+mod record;
+
+use crate::admission::{Request, Review};
+use axum::Json;
+use axum::extract::State;
+use client::Client;
+use core::time::Duration;
+use health::Observer;
+use health::maintenance::may_stop;
+use k8s::{CallError, Guards, Published, Versioned, View};
+use k8s_openapi::jiff::Timestamp;
+use record::{Answer, Record};
+use serde_json::{Value, json};
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+/// The interval between checks that every node has its guard.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// An older view of the cluster does not show that a leader responds.
+const MAX_VIEW_AGE: Duration = Duration::from_secs(5);
+
+/// Maintains the guard pods, and decides about their eviction.
+#[derive(Clone)]
+pub struct Drains {
+    seen: watch::Receiver<Published>,
+    cluster: Client,
+    namespace: String,
+}
+
+impl Drains {
+    /// Uses the state that the failover controller publishes, and the guards in `namespace`.
+    pub fn new(seen: watch::Receiver<Published>, cluster: Client, namespace: String) -> Self {
+        Self { seen, cluster, namespace }
+    }
+
+    fn guards(&self) -> Guards {
+        Guards::new(self.seen.borrow().kubernetes.clone(), self.namespace.clone())
+    }
+
+    /// Keeps a guard on every member that is not cordoned. Never returns.
+    pub async fn maintain_guards(self) {
+        loop {
+            let view = self.seen.borrow().view.clone();
+            if let Some((at, view)) = view
+                && at.elapsed() < MAX_VIEW_AGE
+                && let Err(error) = self.reconcile(&view).await
+            {
+                tracing::warn!(?error, "cannot maintain the guard pods; drains may not wait");
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn reconcile(&self, view: &View) -> Result<(), CallError> {
+        let guards = self.guards();
+        let is_member = |name: &String| view.cluster.nodes.iter().any(|node| node.name == *name);
+
+        let (mut record, stored) = read_record(&guards).await?;
+        record.drained.retain(is_member);
+        record.unchecked_since = None;
+        if record != Record::parse(&stored.text) {
+            guards.write_record(&Versioned { text: record.to_text(), ..stored }).await?;
+        }
+
+        let template = guards.template().await?;
+        let existing = guards.list_and_protect(&template).await?;
+        for guard in &existing {
+            // On a cordoned node the guard would not be replaced, so it stays.
+            if !is_member(&guard.node)
+                || (guard.is_outdated && guards.is_schedulable(&guard.node).await?)
+            {
+                guards.delete(guard).await?;
+            }
+        }
+        for node in &view.cluster.nodes {
+            let has_guard = existing.iter().any(|guard| guard.node == node.name);
+            if !has_guard && guards.is_schedulable(&node.name).await? {
+                guards.create(&template, &node.name).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn decide(&self, request: &Request) -> Result<Answer, CallError> {
+        let guards = self.guards();
+        let Some(guard) = guards.find(&request.name).await? else { return Ok(Answer::Allow(None)) };
+        // The order matters. A node that is missing from the record has been uncordoned before the
+        // cluster is observed, and the write fails if another drain was allowed since the read.
+        let (mut record, stored) = read_record(&guards).await?;
+        let seen = Observer::new(self.cluster.clone()).observe().await;
+        let decision = may_stop(&seen, &guard.node, &record.drained);
+        let answer = record.apply(&guard.node, decision, Timestamp::now().as_second());
+        let options = &request.object["deleteOptions"]["dryRun"];
+        if request.dry_run || options.as_array().is_some_and(|modes| !modes.is_empty()) {
+            return Ok(answer);
+        }
+        let is_current = record == Record::parse(&stored.text)
+            || guards.write_record(&Versioned { text: record.to_text(), ..stored }).await?;
+        if let Answer::Allow(_) = answer {
+            if !is_current {
+                return Ok(Answer::Refuse("another drain was decided at the same time".to_owned()));
+            }
+            tracing::info!(guard.node, "allowing a drain");
+            guards.delete(&guard).await?;
+        }
+        Ok(answer)
+    }
+}
+
+/// The record without the nodes that have been uncordoned, and the record as it is stored.
+async fn read_record(guards: &Guards) -> Result<(Record, Versioned), CallError> {
+    let stored = guards.read_record().await?;
+    let mut record = Record::parse(&stored.text);
+    for node in record.drained.clone() {
+        if guards.is_schedulable(&node).await? {
+            record.drained.remove(&node);
+        }
+    }
+    Ok((record, stored))
+}
+
+/// Answers the AdmissionReview for the eviction of a guard.
+pub async fn review_eviction(
+    State(drains): State<Drains>,
+    Json(Review { request }): Json<Review>,
+) -> Json<Value> {
+    let answer = drains.decide(&request).await;
+    let answer =
+        answer.unwrap_or_else(|error| Answer::Refuse(format!("an API call failed: {error}")));
+    let response = match answer {
+        Answer::Allow(warning) => {
+            json!({ "uid": request.uid, "allowed": true, "warnings": Vec::from_iter(warning) })
+        }
+        Answer::Refuse(reason) => {
+            let message = format!(
+                "the drain waits because {reason}. `kubectl holdfast status` shows what is missing. \
+                 To drain anyway, run `kubectl delete pod -n {} {}`",
+                drains.namespace, request.name
+            );
+            // Clients retry an eviction only after this code.
+            let status = json!({ "code": 429, "reason": "TooManyRequests", "message": message });
+            json!({ "uid": request.uid, "allowed": false, "status": status })
+        }
+    };
+    review(&response)
+}
+
+/// Allows the creation of a guard. The API server creates none unless it gets this answer, so no
+/// guard blocks a cluster in which it cannot reach the webhook.
+pub async fn review_creation(Json(Review { request }): Json<Review>) -> Json<Value> {
+    review(&json!({ "uid": request.uid, "allowed": true }))
+}
+
+fn review(response: &Value) -> Json<Value> {
+    Json(
+        json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response }),
+    )
+}

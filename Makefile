@@ -63,13 +63,14 @@ conformance:
 	$(programs)
 	./scripts/conformance
 
-# PostgreSQL under random faults: `make soak ROUNDS=500 SEED=7`.
+# PostgreSQL under random faults: `make soak ROUNDS=500 SEED=7`. WORKLOAD=volumes: snapshots, clones, backups and moves instead.
 ROUNDS ?= 50
 SEED ?= 0
+WORKLOAD ?= postgres
 soak:
 	./scripts/prerequisites
 	$(programs)
-	$(lab) soak --rounds $(ROUNDS) --seed $(SEED)
+	$(lab) soak --workload $(WORKLOAD) --rounds $(ROUNDS) --seed $(SEED)
 
 # Compares a release build with a bare disk, with an earlier commit and with other products (docs/performance.md).
 # QUICK=1: the lab profile, against the bare disk only. CEPH=1: also against Ceph.

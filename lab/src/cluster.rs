@@ -4,7 +4,7 @@ use crate::layout::{DiskId, Layout};
 use crate::net::{Cut, Filter, Link, Switch};
 use crate::process::{ProcessId, named_in_network_namespace, wait_until};
 use crate::state::{Registry, State, check_nodes, lock};
-use crate::{daemons, disk, down, machine, net, page, pool, rpc};
+use crate::{daemons, disk, down, machine, net, page, pool, rpc, wall_clock};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use nix::sys::signal::Signal;
@@ -40,6 +40,8 @@ pub struct Plan {
     /// With `disks`: whether a node's data directory, which holds its Raft log, is on the same disk
     /// as its pool.
     pub shared_disk: bool,
+    /// With `disks`: whether the replicators' wall clocks can be set wrong ([`wall_clock`]).
+    pub clocks: bool,
     /// Whether the pools are preallocated files instead of loop devices on sparse files. This has
     /// one layer fewer, like a real node.
     pub preallocated: bool,
@@ -66,6 +68,7 @@ impl Plan {
             machines,
             disks: false,
             shared_disk: false,
+            clocks: false,
             preallocated: false,
             replace_after_seconds: None,
             rebalance_after_seconds: None,
@@ -171,6 +174,9 @@ impl Lab {
             for node in 1..=plan.nodes {
                 net::create_node(&layout, node)?;
                 fs::create_dir_all(layout.node_dir(node))?;
+                if plan.clocks {
+                    wall_clock::create(&layout, node)?;
+                }
                 let pools = if plan.machines.contains(&node) {
                     net::hand_over(&layout, node)?;
                     vec![machine::create(&layout, node, plan.pool_bytes)?]
@@ -315,7 +321,7 @@ impl Lab {
     }
 
     /// The emulated disks of a node. The first is always listed, so that its absence is reported.
-    fn disks(&self, node: u64) -> impl Iterator<Item = DiskId> {
+    pub(crate) fn disks(&self, node: u64) -> impl Iterator<Item = DiskId> {
         let all = (1..).map(move |number| DiskId { node, number });
         all.take_while(|id| id.number == 1 || self.layout.disk_socket(*id).exists())
     }

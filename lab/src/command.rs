@@ -140,18 +140,13 @@ enum Command {
         #[arg(long)]
         keep: bool,
     },
-    /// Run a soak test on a new lab: inject one fault after another under PostgreSQL, and check for
-    /// lost rows after each.
+    /// Run a soak test on a new lab: inject one fault after another under a workload, and check the
+    /// data after each.
     Soak {
         #[command(flatten)]
         place: Place,
-        /// Number of faults to inject.
-        #[arg(long, default_value_t = 12)]
-        rounds: u32,
-        /// Seed for the order of faults and for the filesystem (even: ext4, odd: xfs). With
-        /// 2, 3, 6, 7 and so on, the Raft logs are on the pools' disks.
-        #[arg(long, default_value_t = 0)]
-        seed: u64,
+        #[command(flatten)]
+        soak: soak::command::Arguments,
         /// Leave the lab running afterwards, even on failure; remove it with `holdfast-lab down`.
         #[arg(long)]
         keep: bool,
@@ -243,8 +238,8 @@ pub async fn run(arguments: Arguments) -> Result<()> {
             lab.wait_ready([node]).await
         }
         Command::Demo { place, out, keep } => demo(&place, out, keep).await,
-        Command::Soak { place, rounds, seed, keep } => {
-            with_new_lab(&place, keep, async |plan| soak(plan, rounds, seed).await).await
+        Command::Soak { place, soak, keep } => {
+            with_new_lab(&place, keep, async |plan| soak::command::run(plan, &soak).await).await
         }
         Command::Outages { place, only, keep } => {
             with_new_lab(&place, keep, async |plan| soak::outages::run(&plan, &only).await).await
@@ -318,21 +313,6 @@ async fn with_new_lab(
         signal = termination_signal => Err(anyhow::anyhow!("interrupted by {signal}")),
     };
     finish(result, &dir, ours, keep)
-}
-
-async fn soak(plan: Plan, rounds: u32, seed: u64) -> Result<()> {
-    let options = soak::Options { plan, rounds, seed, faults: soak::FAULTS.to_vec() };
-    let summary = soak::run(&options, |line| say!("{line}")).await?;
-    say!(
-        "{} rounds, {} acknowledged rows, {} lost, {} phantom, longest stall {:.2} s ({})",
-        summary.rounds,
-        summary.acknowledged,
-        summary.lost,
-        summary.phantom,
-        summary.longest_stall_ms as f64 / 1e3,
-        summary.longest_stall_in
-    );
-    Ok(())
 }
 
 async fn status(lab: &Lab) -> Result<()> {

@@ -225,7 +225,9 @@ const WITH_BOOT_ID: &str = "mount --make-private /proc && \
 fn with_boot_id(layout: &Layout, state: &State, node: u64, replicator: &Path) -> Vec<OsString> {
     let args = ["--mount", "--propagation=unchanged", "sh", "-c", WITH_BOOT_ID, "sh"];
     let mut all: Vec<OsString> = args.map(OsString::from).into();
-    all.extend([layout.boot_id_file(node).into(), replicator.into()]);
+    all.push(layout.boot_id_file(node).into());
+    all.extend(crate::wall_clock::command_prefix(layout, node));
+    all.push(replicator.into());
     all.extend(arguments(layout, state, node, REPLICATOR));
     all
 }

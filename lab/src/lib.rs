@@ -47,6 +47,7 @@ pub mod rpc;
 pub mod runbook;
 pub mod soak;
 pub mod state;
+pub mod wall_clock;
 pub mod witness;
 
 pub use cluster::{Lab, Plan};

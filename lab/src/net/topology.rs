@@ -63,6 +63,16 @@ pub(super) fn ip_in(namespace: &str, args: &[&str]) -> Result<()> {
     run("ip", &all).map(drop)
 }
 
+/// Undoes [`create_node`], so that it can be repeated at once. The node's processes must be gone.
+///
+/// # Errors
+/// If `ip` fails.
+pub fn remove_node(layout: &Layout, node: u64) -> Result<()> {
+    // The kernel deletes the links of a deleted namespace only later.
+    ip_in(&layout.hub(), &["link", "del", &port(node)])?;
+    remove(&layout.namespace(node))
+}
+
 /// Removes a namespace with all its links; its processes must be gone.
 ///
 /// # Errors

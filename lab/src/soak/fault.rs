@@ -1,13 +1,14 @@
 //! The faults that a soak test injects, and how each is undone.
 
-use super::full;
+use super::{copy, full, rot};
 use crate::cluster::Lab;
 use crate::daemons::{CSI_CONTROLLER, CSI_NODE, FD_STORE, REPLICATOR};
 use crate::disk::{Mode, Profile};
 use crate::layout::{CONTROL_PORT, DATA_PORT, Layout};
 use crate::net::{Cut, Filter, Link, Switch};
 use crate::process::{EXIT_TIMEOUT, in_network_namespace};
-use anyhow::Result;
+use crate::wall_clock;
+use anyhow::{Result, ensure};
 use core::fmt;
 use nix::sys::signal::Signal;
 use std::time::Duration;
@@ -40,6 +41,8 @@ pub enum Victim {
     Replica,
     /// The node that is only a Raft voter.
     Voter,
+    /// Any one node, in a workload in which all have the same roles.
+    Any,
     /// All nodes.
     All,
 }
@@ -79,6 +82,25 @@ pub enum FaultKind {
     Freeze,
     /// SIGSTOP of everything on the node.
     FreezeAll,
+    /// Bytes of some data blocks change on the node's disks.
+    Rot(Rot),
+    /// The wall clock of the replicator is ahead, or behind if the number is negative. The lab must
+    /// have [`crate::Plan::clocks`].
+    Clock {
+        /// The clock's error.
+        hours: i64,
+    },
+    /// A copy of the node, taken a moment ago, runs beside it at another address.
+    Copied,
+}
+
+/// What uses the blocks that rot. Other volumes and snapshots may share them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rot {
+    /// The current contents of a volume.
+    Volume,
+    /// A snapshot.
+    Snapshot,
 }
 
 /// When a fault is injected.
@@ -111,7 +133,7 @@ const fn during(when: When, victim: Victim, kind: FaultKind) -> Fault {
     Fault { victim, kind, when }
 }
 
-/// All faults. A soak test cycles through them in shuffled order.
+/// The faults under PostgreSQL. A soak test cycles through them in shuffled order.
 pub const FAULTS: &[Fault] = &[
     on(Victim::Pod, FaultKind::Kill(REPLICATOR)),
     on(Victim::Pod, FaultKind::Cut(Cut::All)),
@@ -160,12 +182,37 @@ pub const FAULTS: &[Fault] = &[
     during(When::Resync, Victim::Replica, FaultKind::SlowLink),
 ];
 
+/// Returns the `faults` whose names contain one of `only`, or all if that is empty, but none whose
+/// name contains one of `without`.
+///
+/// # Errors
+/// If a text is in no name. The message lists the names.
+pub fn select(faults: &[Fault], only: &[&str], without: &[&str]) -> Result<Vec<Fault>> {
+    let names: Vec<String> = faults.iter().map(Fault::to_string).collect();
+    for text in only.iter().chain(without) {
+        ensure!(
+            names.iter().any(|name| name.contains(text)),
+            "no fault has {text:?} in its name; the faults are:\n  {}",
+            names.join("\n  ")
+        );
+    }
+    let mut selected = Vec::new();
+    for (fault, name) in faults.iter().zip(&names) {
+        let wanted = only.is_empty() || only.iter().any(|text| name.contains(text));
+        if wanted && !without.iter().any(|text| name.contains(text)) {
+            selected.push(*fault);
+        }
+    }
+    Ok(selected)
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let victim = match self.victim {
             Victim::Pod => "the pod's node",
             Victim::Replica => "the other replica's node",
             Victim::Voter => "the third node",
+            Victim::Any => "one node",
             Victim::All => "all nodes",
         };
         match self.when {
@@ -197,6 +244,10 @@ impl fmt::Display for Fault {
             FaultKind::Cut(Cut::Port(port)) => write!(f, "port {port} of {victim} cut"),
             FaultKind::Freeze => write!(f, "replicator frozen on {victim}"),
             FaultKind::FreezeAll => write!(f, "{victim} frozen"),
+            FaultKind::Rot(Rot::Volume) => write!(f, "bit rot in a volume on {victim}"),
+            FaultKind::Rot(Rot::Snapshot) => write!(f, "bit rot in a snapshot on {victim}"),
+            FaultKind::Clock { hours } => write!(f, "clock of {victim} wrong by {hours:+} h"),
+            FaultKind::Copied => write!(f, "{victim} copied and started twice"),
         }
     }
 }
@@ -213,6 +264,9 @@ impl Fault {
             FaultKind::Crash | FaultKind::PowerCut if self.victim == Victim::All => REBOOT,
             FaultKind::Switch(_) | FaultKind::MtuMismatch => FREEZE,
             FaultKind::SlowDisk | FaultKind::SlowLink | FaultKind::LossyLink => CUT,
+            FaultKind::Clock { .. } | FaultKind::Copied => CUT,
+            // The damage stays until Holdfast repairs it.
+            FaultKind::Rot(_) => Duration::ZERO,
             // The node returns quickly, before any failover.
             _ if self.when != When::Steady => REBOOT,
             FaultKind::Crash | FaultKind::PowerCut | FaultKind::DiskErrors | FaultKind::Cut(_) => {
@@ -238,6 +292,7 @@ impl Fault {
     }
 
     /// Injects the fault on `nodes`. `seed` decides what survives on a disk after a power cut.
+    /// Bit rot hits the blocks that begin with `seed`, in little-endian order.
     ///
     /// # Errors
     /// If the injection fails. A partial injection is not rolled back.
@@ -280,6 +335,9 @@ impl Fault {
                 FaultKind::Cut(cut) => lab.cut_some(*node, cut)?,
                 FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGSTOP, None)?,
                 FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGSTOP)?,
+                FaultKind::Rot(_) => rot::damage(lab, *node, seed)?,
+                FaultKind::Clock { hours } => wall_clock::set(&lab.layout, *node, hours * 3600)?,
+                FaultKind::Copied => copy::start(lab, *node).await?,
             }
         }
         Ok(())
@@ -305,8 +363,13 @@ impl Fault {
                 FaultKind::PowerCut | FaultKind::DiskHangs | FaultKind::DiskErrors => {
                     lab.set_disk(*node, Mode::Healthy)?
                 }
-                FaultKind::Kill(_) | FaultKind::Upgrade | FaultKind::Crash | FaultKind::Absence => {
-                }
+                FaultKind::Clock { .. } => wall_clock::set(&lab.layout, *node, 0)?,
+                FaultKind::Copied => copy::remove(lab)?,
+                FaultKind::Kill(_)
+                | FaultKind::Upgrade
+                | FaultKind::Crash
+                | FaultKind::Absence
+                | FaultKind::Rot(_) => {}
             }
         }
         for node in 1..=lab.nodes {
@@ -321,4 +384,19 @@ fn signal_all(lab: &Lab, node: u64, signal: Signal) -> Result<()> {
         process.signal(signal)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn faults_are_selected_and_left_out_by_name() {
+        assert_eq!(select(FAULTS, &[], &[]).unwrap(), FAULTS);
+        let selected = select(FAULTS, &["switch"], &["resync", "silent"]).unwrap();
+        assert_eq!(selected, [on(Victim::All, FaultKind::Switch(Switch::Off))]);
+        let error = select(FAULTS, &[], &["flood"]).unwrap_err().to_string();
+        assert!(error.contains("flood") && error.contains("switch off"), "{error}");
+    }
 }

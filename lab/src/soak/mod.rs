@@ -4,13 +4,22 @@
 //!
 //! The test injects the faults, acts as kubelet, and restarts dead daemons; the real daemons do
 //! everything else. Stalls are reported but never checked, and timeouts only end a hang.
+//!
+//! [`volumes`] is a second workload under the same faults.
 
+pub(crate) mod command;
+mod copy;
 mod fault;
 mod full;
+mod options;
 pub mod outages;
 mod pod;
+mod random;
+mod rot;
+pub mod volumes;
 
-pub use fault::{FAULTS, Fault, FaultKind, Victim, When};
+pub use fault::{FAULTS, Fault, FaultKind, Rot, Victim, When, select};
+pub use options::Options;
 
 use crate::clock;
 use crate::cluster::{Lab, Plan};
@@ -22,6 +31,7 @@ use crate::rpc;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::api::{NodeState, ReplicaRole};
 use nix::sys::signal::Signal;
+use options::Order;
 use pod::Pod;
 use serde::Serialize;
 use std::cell::Cell;
@@ -41,19 +51,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long to wait for a resync to begin before injecting the fault regardless.
 const RESYNC_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Settings of a soak test.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// The lab to create.
-    pub plan: Plan,
-    /// Number of faults to inject.
-    pub rounds: u32,
-    /// Seed for the order of faults, the filesystem, and whether the Raft logs are on the pools' disks.
-    pub seed: u64,
-    /// The faults to choose from, for example [`FAULTS`].
-    pub faults: Vec<Fault>,
-}
 
 /// The results so far.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -149,52 +146,6 @@ pub async fn run(options: &Options, mut print: impl FnMut(&str)) -> Result<Summa
     Ok(summary)
 }
 
-/// An endless sequence of faults, reshuffled after each pass. The first twelve of the list come
-/// first, so that a short run has one of each kind.
-struct Order<'f> {
-    random: u64,
-    all: &'f [Fault],
-    left: Vec<Fault>,
-}
-
-impl<'f> Order<'f> {
-    fn new(seed: u64, all: &'f [Fault]) -> Self {
-        let random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut order = Self { random, all, left: Vec::new() };
-        let (first, rest) = all.split_at(all.len().min(12));
-        let (mut first, mut rest) = (first.to_vec(), rest.to_vec());
-        order.shuffle(&mut first);
-        order.shuffle(&mut rest);
-        // Faults are popped from the end.
-        order.left = rest;
-        order.left.extend(first);
-        order
-    }
-
-    fn shuffle(&mut self, faults: &mut [Fault]) {
-        for at in (1..faults.len()).rev() {
-            let number = self.number();
-            faults.swap(at, (number % (at as u64 + 1)) as usize);
-        }
-    }
-
-    fn number(&mut self) -> u64 {
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        self.random
-    }
-
-    fn next(&mut self) -> Fault {
-        if self.left.is_empty() {
-            let mut all = self.all.to_vec();
-            self.shuffle(&mut all);
-            self.left = all;
-        }
-        self.left.pop().unwrap_or(self.all[0])
-    }
-}
-
 impl Soak {
     async fn start(plan: &Plan, fs_type: &'static str) -> Result<Self> {
         let plan = Plan { disks: true, pool_bytes: full::POOL_BYTES, ..plan.clone() };
@@ -242,7 +193,7 @@ impl Soak {
         let all = 1..=self.lab.nodes;
         Ok(match victim {
             Victim::All => all.collect(),
-            Victim::Pod => vec![self.pod.node],
+            Victim::Pod | Victim::Any => vec![self.pod.node],
             Victim::Replica => replicas.into_iter().filter(other).take(1).collect(),
             Victim::Voter => {
                 all.filter(|node| !replicas.contains(node) && other(node)).take(1).collect()

@@ -1,15 +1,14 @@
-//! Short soak tests: PostgreSQL under injected faults.
+//! Short soak tests: PostgreSQL, and volumes with all their functions, under injected faults.
 
 use e2e::{print_log_tails, unused_dir};
-use lab::soak::{self, FAULTS, Fault, FaultKind, Options, Summary};
+use lab::soak::{self, FAULTS, Fault, FaultKind, Options, Summary, volumes};
 use lab::{Guard, Lab, Plan};
 
-/// Runs a soak of `rounds` rounds and checks that no row is lost.
-async fn soak(faults: Vec<Fault>, rounds: u32, seed: u64) -> Summary {
+/// Runs `workload` on a new lab, and removes the lab.
+async fn on_new_lab<T>(workload: impl AsyncFnOnce(Plan) -> anyhow::Result<T>) -> T {
     let dir = unused_dir();
     let _guard = Guard::of(&dir).unwrap();
-    let options = Options { plan: Plan::new(dir.clone(), 3), rounds, seed, faults };
-    let result = soak::run(&options, |line| println!("{line}")).await;
+    let result = workload(Plan::new(dir.clone(), 3)).await;
     let ended = Lab::open(&dir).and_then(|lab| {
         if result.is_err() {
             print_log_tails(&lab);
@@ -18,6 +17,15 @@ async fn soak(faults: Vec<Fault>, rounds: u32, seed: u64) -> Summary {
     });
     let summary = result.unwrap();
     ended.unwrap();
+    summary
+}
+
+/// Runs a soak of `rounds` rounds and checks that no row is lost.
+async fn soak(faults: Vec<Fault>, rounds: u32, seed: u64) -> Summary {
+    let summary = on_new_lab(async |plan| {
+        soak::run(&Options { plan, rounds, seed, faults }, |line| println!("{line}")).await
+    })
+    .await;
     assert_eq!((summary.rounds, summary.lost, summary.phantom), (rounds, 0, 0));
     summary
 }
@@ -54,4 +62,28 @@ async fn postgres_keeps_running_through_pauses() {
     let pauses: Vec<Fault> = FAULTS.iter().copied().filter(Fault::is_pause).collect();
     let rounds = pauses.len() as u32;
     soak(pauses, rounds, 3).await;
+}
+
+/// Runs the second workload, with one round for each fault whose name contains one of `names`.
+async fn soak_volumes(names: &[&str], seed: u64) {
+    let faults = soak::select(&volumes::faults(), names, &[]).unwrap();
+    let rounds = faults.len() as u32;
+    let summary = on_new_lab(async |plan| {
+        volumes::run(&Options { plan, rounds, seed, faults }, |line| println!("{line}")).await
+    })
+    .await;
+    println!("{:#?}", summary.operations);
+    assert!(summary.operations["Write"].done > 0);
+}
+
+/// `make soak WORKLOAD=volumes` has all faults, and any number of rounds.
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_snapshots_and_backups_match_their_model_under_faults() {
+    soak_volumes(&["power cut on all", "clock of all", "one node cut off"], 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
+async fn bit_rot_and_copied_nodes_cost_no_data() {
+    soak_volumes(&["bit rot", "copied"], 1).await;
 }

@@ -1,0 +1,53 @@
+//! The settings of a soak test, and the order of faults that follows from them.
+
+use super::fault::Fault;
+use super::random::Random;
+use crate::cluster::Plan;
+
+/// Settings of a soak test.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// The lab to create.
+    pub plan: Plan,
+    /// Number of faults to inject.
+    pub rounds: u32,
+    /// Seed for the order of faults, the workload's choices, and whether the Raft logs are on the
+    /// pools' disks.
+    pub seed: u64,
+    /// The faults to choose from, for example [`super::FAULTS`].
+    pub faults: Vec<Fault>,
+}
+
+/// An endless sequence of faults, reshuffled after each pass. The first twelve of the list come
+/// first, so that a short run has one of each kind.
+pub(super) struct Order<'f> {
+    random: Random,
+    all: &'f [Fault],
+    left: Vec<Fault>,
+}
+
+impl<'f> Order<'f> {
+    pub(super) fn new(seed: u64, all: &'f [Fault]) -> Self {
+        let mut random = Random::new(seed);
+        let (first, rest) = all.split_at(all.len().min(12));
+        let mut first = first.to_vec();
+        let mut left = rest.to_vec();
+        random.shuffle(&mut first);
+        random.shuffle(&mut left);
+        // Faults are popped from the end.
+        left.extend(first);
+        Self { random, all, left }
+    }
+
+    pub(super) fn number(&mut self) -> u64 {
+        self.random.number()
+    }
+
+    pub(super) fn next(&mut self) -> Fault {
+        if self.left.is_empty() {
+            self.left = self.all.to_vec();
+            self.random.shuffle(&mut self.left);
+        }
+        self.left.pop().unwrap_or(self.all[0])
+    }
+}

@@ -175,9 +175,7 @@ impl Soak {
             Err(error) => format!("{error:#}"),
         };
         let operations = self.cluster.lines();
-        format!(
-            "{place}: {error:#}\nThe round, by the time at which each operation ended:\n{operations}\nStatus: {status}"
-        )
+        format!("{place}: {error:#}\nOperations, as they ended:\n{operations}\nStatus: {status}")
     }
 
     async fn round(&mut self, fault: Fault, mut random: Random) -> Result<()> {

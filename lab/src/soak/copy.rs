@@ -63,13 +63,15 @@ fn configure(lab: &Lab, node: u64) -> Result<()> {
     let layout = &lab.layout;
     let place = place(lab);
     let original = fs::read_to_string(config_file(layout, node))?;
-    let mut config: toml::Table = toml::from_str(&original)?;
+    // The list of initial voters must agree with the node's own address.
+    let old_address = layout.control_address(node).to_string();
+    let new_address = layout.control_address(place).to_string();
+    let mut config: toml::Table = toml::from_str(&original.replace(&old_address, &new_address))?;
     for (key, value) in [
         ("data_dir", layout.data_dir(place).display().to_string()),
         ("credentials", layout.credentials(place).display().to_string()),
         ("pool", layout.pool_file(place).display().to_string()),
         ("control_socket", layout.control_socket(place).display().to_string()),
-        ("control_address", layout.control_address(place).to_string()),
         ("data_address", layout.data_address(place).to_string()),
     ] {
         config.insert(key.into(), value.into());

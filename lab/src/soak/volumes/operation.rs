@@ -200,6 +200,9 @@ impl Inventory {
 
     fn backup(&self, random: &mut Random, volume: Candidate) -> Option<Operation> {
         let mut backups = self.backups.clone()?;
+        if self.volume_count <= VOLUMES && random.one_in(3) {
+            return Some(Operation::Restore { backup: random.pick(&backups)? });
+        }
         if backups.len() >= MAX_BACKUPS {
             if random.one_in(2) {
                 return Some(Operation::Prune { keep_last: 1 });

@@ -1,0 +1,184 @@
+//! Tests of the assessment.
+
+use super::*;
+use crate::testing::{break_path, healthy, report, silence, take_down};
+use Health::{Degraded, InDanger, Unknown};
+
+#[test]
+fn advice_names_only_steps_that_work() {
+    type Damage = fn(&mut Observation);
+    // What the advice must contain, and what it must not.
+    let cases: &[(Damage, &str, &str)] = &[
+        (|_| {}, "remove n2 --force", "add a node"),
+        (|s| s.cluster.volumes[0].replicas.retain(|it| it.node == 2), "Start n2", "--force"),
+        (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
+        (|s| s.leader_error = Some("no leader".into()), "Repair the network", "recover"),
+        (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
+        (|s| s.cluster.volumes[0].priority_io = "low".into(), "Wait", "add a node"),
+        (
+            |s| {
+                let (node, zone) = ("n1".into(), String::new());
+                s.cluster.volumes[0].allowed = vec![client::api::Segment { node, zone }];
+            },
+            "add a node",
+            "Wait",
+        ),
+        (|s| report(s, 1).split_from = vec!["n2".into()], "--keep", "Start n2"),
+        (|s| s.on_removed_node = true, "new id", "Start n2"),
+        (|s| drop(s.reports.insert(3, Err(ErrorCode::NodeRemoved.tag("no")))), "new id", "n3"),
+        (
+            |s| (s.without_credentials, report(s, 1).tls) = (true, Some(Default::default())),
+            "--credentials",
+            "Start n2",
+        ),
+    ];
+    for (damage, wanted, wrong) in cases {
+        let mut seen = healthy();
+        take_down(&mut seen, 2);
+        damage(&mut seen);
+        let advice: String = assess(&seen).reasons.into_iter().map(|it| it.next).collect();
+        assert!(advice.contains(wanted) && !advice.contains(wrong), "{wanted}: {advice}");
+    }
+}
+
+#[test]
+fn stalled_rebuild_is_reported_with_its_error_instead_of_the_advice_to_wait() {
+    let mut seen = healthy();
+    let volume = &mut seen.cluster.volumes[0];
+    volume.replicas[1].set_status(ReplicaStatus::Rebuilding);
+    let job = StalledJob {
+        kind: "rebuild".into(),
+        subject: "shop/data-pg-0 on n2".into(),
+        volume_id: volume.volume_id.clone(),
+        stalled_seconds: 130,
+        last_error: "bad block".into(),
+        node: 2,
+    };
+    seen.cluster.stalled_jobs = vec![job.clone()];
+    let text =
+        "the rebuild of shop/data-pg-0 on n2 has made no progress for 2 min; last error: bad block";
+    let texts: Vec<_> = assess(&seen).reasons.into_iter().map(|reason| reason.text).collect();
+    assert_eq!(texts, [text]);
+    seen.cluster.stalled_jobs = vec![job; 100];
+    assert_eq!(assess(&seen).reasons.len(), MAX_NAMED + 1);
+}
+
+#[test]
+fn irreversible_advice_needs_certain_facts() {
+    fn no_quorum(seen: &mut Observation) {
+        seen.leader_error = Some("no answer".into());
+        silence(seen, 2);
+        silence(seen, 3);
+    }
+    fn rejoining(seen: &mut Observation) {
+        seen.leader_error = Some("no answer".into());
+        report(seen, 2).suspended = "its log is lost".into();
+    }
+    fn only_stale(seen: &mut Observation) {
+        take_down(seen, 2);
+        seen.cluster.volumes[0].replicas[0].in_sync = false;
+        seen.cluster.volumes[0].replicas[0].set_status(ReplicaStatus::Stale);
+        report(seen, 1).stale_replicas.push(String::new());
+    }
+    type Change = fn(&mut Observation);
+    // A state that justifies the command, and a fact that casts doubt on it.
+    let cases: &[(Change, &str, Change)] = &[
+        (no_quorum, "cluster recover", |seen| report(seen, 1).leader = 2),
+        (rejoining, "cluster recover", |seen| report(seen, 1).leader = 3),
+        (|seen| take_down(seen, 2), "--force", |seen| silence(seen, 1)),
+        (only_stale, "volume salvage", |seen| {
+            seen.reports.insert(2, Ok(GetNodeResponse::default()));
+        }),
+    ];
+    for (damage, command, doubt) in cases {
+        let is_advised = |seen: &Observation| {
+            assess(seen).reasons.iter().any(|reason| reason.next.contains(command))
+        };
+        let mut seen = healthy();
+        damage(&mut seen);
+        assert!(is_advised(&seen), "{command}");
+        doubt(&mut seen);
+        assert!(!is_advised(&seen), "{command}");
+    }
+}
+
+#[test]
+fn full_pool_names_its_contents() {
+    let mut seen = healthy();
+    report(&mut seen, 3).pools[0].free_bytes = 0;
+    let contents = crate::Contents { volumes: 55 << 30, backups: 45 << 30, ..Default::default() };
+    seen.pool_contents.insert("p3".into(), contents);
+    let reason = assess(&seen).reasons.remove(0);
+    assert_eq!(
+        reason.text,
+        "the pool of n3 is full (volumes take 55 GiB, the backups' own snapshots take 45 GiB)"
+    );
+    assert!(reason.next.contains("holdfast-backup/") && !reason.next.contains("replica move"));
+}
+
+#[test]
+fn worst_reason_sets_the_health_and_names_the_affected_objects() {
+    assert_eq!(assess(&healthy()), Verdict { health: Health::Healthy, reasons: Vec::new() });
+    type Damage = fn(&mut Observation);
+    let cases: &[(Damage, Health, &str)] = &[
+        (|s| take_down(s, 2), Degraded, "node n2 is down"),
+        (|s| take_down(s, 1), Degraded, "node n1 is down, which pauses shop/data-pg-0"),
+        (|s| take_down(s, 2), Degraded, "too few replicas in sync: shop/data-pg-0"),
+        (|s| take_down(s, 2), Degraded, "2 of 3 voters are up"),
+        (|s| (1..=2).for_each(|node| take_down(s, node)), InDanger, "is reachable: shop/data-pg-0"),
+        (|s| s.cluster.nodes[2].state = NodeState::Down.into(), Degraded, "n3 is marked down"),
+        (|s| s.cluster.volumes[0].failed = true, InDanger, "all I/O fails"),
+        (|s| report(s, 3).pools[0].free_bytes = 4 << 30, InDanger, "n3 is full"),
+        (|s| report(s, 3).pools[0].free_bytes = 15 << 30, Degraded, "n3 is 85% full"),
+        (|s| report(s, 3).pools[0].set_state(PoolState::Failing), Degraded, "n3 is failing"),
+        (|s| report(s, 3).pools[0].set_state(PoolState::Missing), Degraded, "neither configured"),
+        (
+            |s| {
+                (report(s, 3).frontend, report(s, 3).frontend_reason) =
+                    (String::new(), "no FUSE".into())
+            },
+            Degraded,
+            "cannot attach",
+        ),
+        (|s| report(s, 3).pools[0].set_state(PoolState::Blank), Degraded, "n3 is blank"),
+        (|s| report(s, 3).pools[0].set_state(PoolState::Unreliable), Degraded, "n3 keeps failing"),
+        (|s| report(s, 3).pools[0].set_state(PoolState::BackingFull), InDanger, "out of space"),
+        (
+            |s| {
+                let (path, state) = ("/dev/sdc".into(), PoolState::Foreign.into());
+                report(s, 3).pools.push(Pool { path, state, ..Pool::default() });
+            },
+            Degraded,
+            "n3:/dev/sdc is not used",
+        ),
+        (|s| report(s, 3).ready = false, Degraded, "n3 is not ready"),
+        (|s| report(s, 1).attachments[0].waiting_writes = 1, InDanger, "waiting for free space"),
+        (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
+        (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
+        (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
+        (|s| s.cluster.volumes[0].rebuild_blocked = "n3".into(), Degraded, "held back (n3)"),
+        (
+            |s| {
+                report(s, 2).control_address = "10.0.0.2:1".into();
+                report(s, 2).duplicates = vec!["10.0.0.9:1".into()];
+            },
+            Degraded,
+            "n2 is running at 10.0.0.2:1, and a copy of it at 10.0.0.9:1",
+        ),
+        (|s| break_path(s, 1, 2), Degraded, "path from n1 to n2"),
+        // Anything that could not be checked lowers the health, too.
+        (|s| silence(s, 3), Degraded, "n3 does not respond"),
+        (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not queried"),
+        (|s| s.cluster.volumes[0].state = 99, Degraded, "state is unknown"),
+        (|s| s.cluster.volumes[0].replicas[0].status = 99, Degraded, "state is unknown"),
+        (|s| s.leader_error = Some("no leader".into()), InDanger, "cannot be checked"),
+        (|s| *s = Observation::default(), Unknown, "unreachable"),
+    ];
+    for (damage, health, words) in cases {
+        let mut seen = healthy();
+        damage(&mut seen);
+        let verdict = assess(&seen);
+        assert_eq!(verdict.health, *health, "{words}");
+        assert!(verdict.reasons.iter().any(|r| r.text.contains(words)), "{words}: {verdict:?}");
+    }
+}

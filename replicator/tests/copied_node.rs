@@ -21,7 +21,7 @@ async fn copy_and_overwrite(cluster: &mut Cluster) -> (String, nbd::Client, Node
         ..volume_of("v", SIZE)
     };
     let id = one.create_volume(request).await.unwrap().volume_id;
-    let attached = one.attach_volume(&id, "nbd").await.unwrap();
+    let attached = until("it is attached", async || one.attach_volume(&id, "nbd").await.ok()).await;
     let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
     disk.write(0, OLD, 4096).await.unwrap();
     cluster.node(2).stop().await;

@@ -192,7 +192,7 @@ mod tests {
         // Changes to a healthy cluster, the node to stop, the drained nodes, and the decision.
         let rows: &[(&[Change], &str, &[&str], Decision)] = &[
             (&[], "n1", &[], Proceed),
-            (&[], "stranger", &[], Proceed),
+            (&[], "n9", &[], Proceed),
             (&[n2_down], "n1", &[], for_both("is down")),
             (&[n2_down], "n2", &[], Proceed),
             (&[n2_down], "n3", &[], Decision::Wait(format!("node n3 {quorum} (n2 is down)"))),

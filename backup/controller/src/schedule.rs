@@ -69,10 +69,12 @@ impl Schedule {
         Status::deserialize(&self.object["status"]).unwrap_or_default()
     }
 
-    /// Why the last run failed, if the schedule has work to do.
+    /// Why the last run failed, if the schedule has work to do and no later run is going well.
     pub fn failure(&self) -> Option<String> {
-        let error = self.status().error;
-        (!error.is_empty() && error != NO_CLAIMS && !self.is_suspended()).then_some(error)
+        let Status { error, pending, failed, .. } = self.status();
+        let is_recovering = !pending.is_empty() && failed.is_empty();
+        let has_failed = !error.is_empty() && error != NO_CLAIMS;
+        (has_failed && !is_recovering && !self.is_suspended()).then_some(error)
     }
 
     pub fn series(&self) -> Series {

@@ -10,7 +10,9 @@ mod tests;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
-use metadata::{Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume};
+use metadata::{
+    ClusterVersion, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
+};
 use std::collections::BTreeMap;
 use types::{Instant, NodeId, PoolId, ReplicaId, VolumeId};
 
@@ -20,6 +22,9 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 pub const JOB_INTERVAL: Duration = Duration::from_secs(2);
 /// Once a job has started over this often without getting further, repeated work is no progress.
 const MAX_RESTARTS: u32 = 3;
+/// The same for an attempt that has lasted for [`STALL_TIMEOUT`]. A rebuild that takes hours may well be
+/// interrupted a few times.
+const MAX_SLOW_RESTARTS: u32 = 10;
 /// How long a report or an error counts. The controller reports at least once a minute.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The most replicas beyond the desired number that a volume gets in place of stalled ones. If
@@ -27,6 +32,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
 const MAX_EXTRA_REPLICAS: usize = 2;
 /// The most pools that are compared to explain why replicas cannot move.
 const EXPLAIN_POOLS: usize = 16_384;
+/// The leader does not know how far a backup has come.
+const BACKUP_OVERDUE: &str =
+    "it is overdue; if one is running, it takes longer than its schedule allows";
 
 /// What a job does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,6 +124,8 @@ struct Progress {
     furthest: u64,
     /// How often `done` has fallen since it reached `furthest`.
     restarts: u32,
+    /// The time since `done` last fell.
+    attempt: Duration,
     /// The time since the last progress.
     idle: Duration,
     last_error: String,
@@ -124,13 +134,17 @@ struct Progress {
 impl Progress {
     fn update(&mut self, report: Report, passed: Duration) {
         self.idle += passed;
+        self.attempt += passed;
         if report.done > self.furthest {
             self.furthest = report.done;
             self.restarts = 0;
         }
+        let is_long = self.attempt + JOB_INTERVAL >= STALL_TIMEOUT;
+        let tolerated = if is_long { MAX_SLOW_RESTARTS } else { MAX_RESTARTS };
         if report.done < self.done {
             self.restarts += 1;
-        } else if report.done > self.done && self.restarts < MAX_RESTARTS {
+            self.attempt = Duration::ZERO;
+        } else if report.done > self.done && self.restarts < tolerated {
             self.idle = Duration::ZERO;
         }
         self.done = report.done;
@@ -197,6 +211,9 @@ impl Jobs {
                 if report.last_error.is_empty() {
                     report.last_error = own_error.cloned().unwrap_or_default();
                 }
+                if kind == Kind::Backup {
+                    report.last_error = BACKUP_OVERDUE.to_owned();
+                }
                 jobs.push(((kind, subject), report));
             }
         }
@@ -232,8 +249,7 @@ impl Jobs {
     }
 
     /// The pools in which the resync of a replica of `volume` has failed for at least `time`, so
-    /// that the replica is to be replaced like one that is unavailable (R27). It takes an error,
-    /// because a node of release 0.3.0 reports no progress.
+    /// that the replica is to be replaced like one that is unavailable (R27). It takes an error.
     pub(crate) fn failing_pools(&self, volume: &Volume, time: Duration) -> Vec<Location> {
         let mut pools = Vec::new();
         if volume.replicas.len() >= volume.repl as usize + MAX_EXTRA_REPLICAS {
@@ -261,7 +277,12 @@ fn jobs_of(state: &State, volume: &Volume, step_fails: bool, unix_ms: u64) -> Ve
         (replica.state == ReplicaState::Deleting || volume.lifecycle == Lifecycle::Deleting)
             && !state.is_unavailable(replica)
     };
-    let engine_is_down = volume.attachment.attached_node().is_some_and(|node| state.is_down(node));
+    let engine_node = volume.attachment.attached_node();
+    let engine_is_down = engine_node.is_some_and(|node| state.is_down(node));
+    // A node of release 0.3.0 reports no progress.
+    let engine_is_old = engine_node
+        .and_then(|node| state.nodes.get(&node))
+        .is_some_and(|node| node.build.versions.newest < ClusterVersion::INTEGRITY);
     let is_served = state.has_live_replica(volume) && !engine_is_down;
     let is_live = volume.lifecycle == Lifecycle::Live;
     let due = volume.backups.unwrap_or_default().due_unix_ms;
@@ -280,7 +301,7 @@ fn jobs_of(state: &State, volume: &Volume, step_fails: bool, unix_ms: u64) -> Ve
             jobs.push((kind, Subject::Volume(volume.volume)));
         }
     }
-    if !is_served || !volume.is_replicated() {
+    if !is_served || engine_is_old || !volume.is_replicated() {
         return jobs;
     }
 

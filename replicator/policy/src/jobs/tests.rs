@@ -64,6 +64,11 @@ fn job_is_stalled_unless_it_gets_further() {
         ("it stops", |seconds| seconds.min(100), true),
         ("it starts over every 8 s", |seconds| seconds % 8, true),
         ("it starts over once", |seconds| seconds % 200, false),
+        (
+            "its fourth attempt advances",
+            |seconds| if seconds < 32 { 1000 * (seconds % 8) / seconds } else { seconds - 32 },
+            false,
+        ),
         ("each attempt gets further", |seconds| seconds % 8 * seconds, false),
     ];
     for (name, done, is_stalled) in rows {

@@ -99,6 +99,13 @@ pub(super) async fn send_regions(
         let began = Instant::now();
         let (data, unreadable) = reader.region(offset).await?;
         let interval = read_interval(bandwidth_limit, reader.is_pool_in_use, began.elapsed());
+        if let Some(at) = unreadable.first()
+            && !reader.can_ask_all()?
+        {
+            return Err(Status::unavailable(types::ErrorCode::NoReplicaAvailable.tag(format!(
+                "only a replica that is down may still have the block at byte {at}; run `holdfast status`"
+            ))));
+        }
         if let Some(at) = unreadable.first().filter(|_| !list_lost) {
             return Err(Status::data_loss(format!(
                 "no replica that is up can read the block at byte {at}; run `holdfast status`"

@@ -88,15 +88,19 @@ impl<'n> SnapshotReader<'n> {
                 Err(status) => return Err(status),
             }
         }
-        let record = self.record()?;
-        let state = self.node.meta.state();
-        // A replica that is down may still have the blocks.
-        let in_sync = state.volumes.get(&record.volume).map_or(0, |volume| volume.isr.len());
-        if readable_replicas(&state, &record).count() >= in_sync {
+        if self.can_ask_all()? {
             let lost = LostBlocks::at(Some(self.snapshot), &unreadable);
-            damage::record_loss(self.node, record.volume, 0..0, &lost).await;
+            damage::record_loss(self.node, self.record()?.volume, 0..0, &lost).await;
         }
         Ok((data.freeze(), unreadable))
+    }
+
+    /// Whether all in-sync replicas are up. Otherwise an unreadable block need not be lost.
+    pub fn can_ask_all(&self) -> Result<bool, Status> {
+        let record = self.record()?;
+        let state = self.node.meta.state();
+        let in_sync = state.volumes.get(&record.volume).map_or(0, |volume| volume.isr.len());
+        Ok(readable_replicas(&state, &record).count() >= in_sync)
     }
 
     /// Reads `len` bytes; DATA_LOSS if they are corrupt or unreadable on every replica that is up.

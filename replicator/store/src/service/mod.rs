@@ -308,7 +308,7 @@ impl Service {
         while let Some(key) = self.merges.next_woken() {
             self.advance(pool, key, out);
         }
-        for key in self.sessions.handed_over() {
+        for key in self.sessions.unblocked_writes() {
             self.advance(pool, key, out);
         }
         while let Some(key) = pool.next_served(|key| self.sessions.is_waiting(key)) {

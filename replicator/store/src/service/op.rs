@@ -100,6 +100,17 @@ impl Content {
 }
 
 impl OpKind {
+    /// Whether the request may change the head's data at this byte offset.
+    pub(super) fn changes(&self, at: u64) -> bool {
+        match self {
+            Self::Write { offset, content, .. } => {
+                (*offset..offset + content.bytes()).contains(&at)
+            }
+            Self::Zeroes { offset, len, .. } => (*offset..offset + len).contains(&at),
+            _ => false,
+        }
+    }
+
     /// Whether the request may access extents that its replica shares with others.
     pub(super) fn uses_shared_extents(&self) -> bool {
         matches!(self, Self::Read { .. } | Self::Hash { .. } | Self::Check(_) | Self::Repair(_))

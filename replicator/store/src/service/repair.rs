@@ -41,8 +41,19 @@ pub(super) fn begin(
     if data.len() as u64 != BLOCK || !in_bounds(offset, BLOCK, size) {
         return Err(invalid("offset or length of a repair"));
     }
+    // The repair of an aborted check may have been overtaken on its way here.
+    let writes = sessions.writes(caller.replica);
+    let is_outdated =
+        writes.iter().filter_map(|write| sessions.op(*write)).any(|op| op.kind().changes(offset));
+    if snapshot.is_none() && is_outdated {
+        sessions.reply(pool, caller, Reply::Done, out);
+        return Ok(());
+    }
     let key =
         sessions.begin(caller, OpKind::Repair(Repair { snapshot, offset, data, stored: None }));
+    if snapshot.is_none() {
+        sessions.protect_repair(key, caller.replica, offset);
+    }
     start(pool, sessions, key, out);
     Ok(())
 }

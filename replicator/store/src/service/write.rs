@@ -135,7 +135,10 @@ pub(super) fn prepare_extents(
     parts: &[(u64, u64)],
     out: &mut Vec<Output>,
 ) -> bool {
-    if !pool.poll_memory(key) || !sessions.poll_handover(pool, index, key) {
+    if !pool.poll_memory(key)
+        || !sessions.poll_handover(pool, index, key)
+        || !sessions.poll_repairs(index, parts, key)
+    {
         return false;
     }
     let (layout, family) = (*pool.state().layout(), pool.state()[index].family());

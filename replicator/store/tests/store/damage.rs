@@ -144,6 +144,25 @@ fn a_write_waits_for_the_repair_of_a_snapshot_whose_block_it_has_inherited() {
     assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 2));
 }
 
+/// An engine releases its range lock when it aborts a check.
+#[test]
+fn a_repair_never_undoes_a_write_in_whatever_order_they_run() {
+    for seed in 0..40 {
+        let (mut node, session) = written();
+        corrupt(&mut node, None, 1);
+        let mut requests = [repair(None, 1, 1), write(BLOCK, filled(BLOCK, 2), 1)];
+        requests.rotate_left(seed as usize % 2);
+        for request in requests {
+            node.send(session, request);
+        }
+        let mut rng = Rng::new(seed);
+        while !node.in_flight.is_empty() {
+            node.complete(rng.below(node.in_flight.len() as u64) as usize);
+        }
+        assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 2), "{seed}");
+    }
+}
+
 #[test]
 fn a_lost_block_stays_lost_through_a_merge_and_a_power_cut_until_it_is_written() {
     let (mut node, session) = written();

@@ -43,7 +43,13 @@ pub(super) fn judge(reports: &[Report]) -> Findings {
             findings.lost.push(block);
             continue;
         };
-        let is_certain = candidates.all(|(_, other)| other == digest);
+        // A crash may have hidden the very damage that another member still knows about.
+        let is_doubted = states().any(|(_, state)| match state {
+            Block::Damaged { expected } => expected.is_some_and(|crc| crc != digest.crc),
+            state => state == Block::Lost,
+        });
+        let is_certain =
+            candidates.all(|(_, other)| other == digest) && (is_any_verified || !is_doubted);
 
         let mut targets = Mask::default();
         for (member, state) in states() {
@@ -75,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_trusted_checksum_decides() {
-        let table: [(&[Block], &str); 10] = [
+        let table: [(&[Block], &str); 12] = [
             (&[Verified(A), Verified(A)], "right"),
             (&[Unverified(A), Unverified(A)], "right"),
             (&[Unverified(A)], "right"),
@@ -85,6 +91,8 @@ mod tests {
             (&[Unverified(A), DAMAGED], "[1] from 0"),
             (&[Verified(A), Verified(B), DAMAGED], "different"),
             (&[Unverified(A), Unverified(B)], "different"),
+            (&[Unverified(A), Lost], "different"),
+            (&[Unverified(A), Block::Damaged { expected: Some(11) }], "different"),
             (&[DAMAGED, Lost], "lost"),
         ];
         for (states, expected) in table {

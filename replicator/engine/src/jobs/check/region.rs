@@ -205,6 +205,9 @@ impl RegionCheck {
         if !findings.repairs.is_empty() && self.attempts < MAX_REPAIRS {
             return self.repair(core, findings.repairs);
         }
+        let unrepaired = findings.repairs.iter().map(|repair| repair.block);
+        let different = findings.different.into_iter().chain(unrepaired);
+        self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
         if !findings.unverified.is_empty() {
             if self.stage == Stage::Trusting {
                 return Next::Abort;
@@ -217,9 +220,6 @@ impl RegionCheck {
             return Next::Wait;
         }
 
-        let unrepaired = findings.repairs.iter().map(|repair| repair.block);
-        let different = findings.different.into_iter().chain(unrepaired);
-        self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
         let lost: Vec<u64> = findings.lost.into_iter().map(|block| self.offset_of(block)).collect();
         self.tally.lost.extend(LostBlocks::at(self.snapshot(), &lost));
         let Some(checked) = self.snapshots.pop_front() else { return Next::Done };

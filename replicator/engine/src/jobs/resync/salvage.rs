@@ -1,7 +1,7 @@
 //! Plans the copy of a range with bad blocks, block by block, so that a lost block costs only that block
 //! (docs/decisions/0091-checks-and-lost-blocks.md). This module sends no requests.
 
-use wire::{Block, Digest};
+use wire::Block;
 
 /// What has to happen to one block of the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,14 @@ pub(super) enum Action {
 /// Plans one block, given its state on each source. If `is_target_valid`, the target has all acknowledged
 /// writes, although it may differ in others.
 pub(super) fn plan(sources: &[(usize, Block)], target: Block, is_target_valid: bool) -> Action {
-    let readable = sources.iter().filter(|(_, block)| block.digest().is_some());
+    let expected = sources.iter().find_map(|(_, block)| match block {
+        Block::Damaged { expected } => *expected,
+        _ => None,
+    });
+    let readable = sources.iter().filter(|(_, block)| match block {
+        Block::Unverified(digest) => expected.is_none_or(|crc| crc == digest.crc),
+        block => block.digest().is_some(),
+    });
     if let Some((source, block)) =
         readable.min_by_key(|(_, block)| matches!(block, Block::Unverified(_)))
     {
@@ -26,11 +33,8 @@ pub(super) fn plan(sources: &[(usize, Block)], target: Block, is_target_valid: b
         };
     }
     // A returning replica may have the only intact copy.
-    let is_expected = |Digest { crc, .. }| {
-        sources.iter().any(|(_, block)| *block == Block::Damaged { expected: Some(crc) })
-    };
     match target.digest() {
-        Some(digest) if is_target_valid || is_expected(digest) => Action::Keep,
+        Some(digest) if is_target_valid || expected == Some(digest.crc) => Action::Keep,
         None if target == Block::Lost => Action::Keep,
         _ => Action::MarkLost,
     }
@@ -40,18 +44,20 @@ pub(super) fn plan(sources: &[(usize, Block)], target: Block, is_target_valid: b
 mod tests {
     use super::*;
     use Block::{Lost, Unverified, Verified};
+    use wire::Digest;
 
     #[test]
     fn only_a_block_that_no_replica_has_is_marked_as_lost() {
         let right = Digest { crc: 10, hash: 1 };
         let old = Digest { crc: 20, hash: 2 };
         let damaged = Block::Damaged { expected: Some(right.crc) };
-        let table: [(&[Block], Block, bool, Action); 9] = [
+        let table: [(&[Block], Block, bool, Action); 10] = [
             (&[Verified(right)], Unverified(right), false, Action::Keep),
             (&[Verified(right)], Lost, false, Action::Copy(0)),
             (&[damaged, Verified(right)], Verified(old), false, Action::Copy(1)),
             (&[Unverified(old), Verified(right)], damaged, false, Action::Copy(1)),
             (&[damaged], Verified(right), false, Action::Keep),
+            (&[damaged, Unverified(old)], Verified(right), false, Action::Keep),
             (&[damaged], Verified(old), false, Action::MarkLost),
             (&[damaged], Verified(old), true, Action::Keep),
             // Its checksum could be forgotten after a crash.

@@ -21,6 +21,7 @@
 mod admission;
 mod handover;
 mod lease;
+mod repairs;
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,7 @@ use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 use self::admission::Phase;
 use self::handover::Handovers;
 use self::lease::{Lease, LeaseOwner};
+use self::repairs::Repairs;
 use super::op::{Op, OpKind};
 use crate::api::{Output, SessionId};
 use crate::format::layout::ReplicaIndex;
@@ -113,6 +115,7 @@ pub(super) struct Sessions {
     pending: Slab<Pending>,
     replicas: BTreeMap<ReplicaIndex, Activity>,
     handovers: Handovers,
+    repairs: Repairs,
 }
 
 /// Sessions.
@@ -322,7 +325,7 @@ impl Sessions {
     }
 
     /// Returns whether the replica may be written as far as its [`handover`]s are concerned. If not,
-    /// [`Self::handed_over`] returns `write` later.
+    /// [`Self::unblocked_writes`] returns `write` later.
     pub(super) fn poll_handover(
         &mut self,
         pool: &mut Pool,
@@ -339,9 +342,28 @@ impl Sessions {
         self.handovers.poll(index, write)
     }
 
+    /// Makes later writes to the block at `offset` wait for the request `repair`.
+    pub(super) fn protect_repair(&mut self, repair: Key, index: ReplicaIndex, offset: u64) {
+        self.repairs.begin(repair, index, offset);
+    }
+
+    /// Returns whether the byte ranges `parts` may be written as far as [`repairs`] are concerned. If not,
+    /// [`Self::unblocked_writes`] returns `write` later.
+    pub(super) fn poll_repairs(
+        &mut self,
+        index: ReplicaIndex,
+        parts: &[(u64, u64)],
+        write: Key,
+    ) -> bool {
+        self.repairs.poll(index, parts, write)
+    }
+
     #[inline]
-    pub(super) fn handed_over(&mut self) -> Vec<Key> {
-        self.handovers.woken(|read| self.pending.get(read).is_some())
+    pub(super) fn unblocked_writes(&mut self) -> Vec<Key> {
+        let is_pending = |key| self.pending.get(key).is_some();
+        let mut writes = self.handovers.woken(is_pending);
+        writes.extend(self.repairs.woken(is_pending));
+        writes
     }
 
     /// The number of writes, discards and zeroings that the replica has received.

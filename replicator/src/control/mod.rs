@@ -388,7 +388,7 @@ async fn own_record(node: &Node) -> Option<metadata::Node> {
     if let Some(record) = node.meta.state().nodes.get(&here) {
         return Some(record.clone());
     }
-    catalog::newest(node).await?.nodes.remove(&here)
+    catalog::newest(node).await?.nodes.get(&here).cloned()
 }
 
 /// Completes with the panic message when one of `tasks` panics.

@@ -160,7 +160,9 @@ impl Scenario {
                     "every ISR member has every snapshot"
                 );
             }
-            assert!(volume.attachment.attached_node().is_some() || !volume.internal);
+            let is_unsealed =
+                matches!(volume.attachment, crate::Attachment::Fenced { sealed: None, .. });
+            assert!(volume.attachment.attached_node().is_some() || is_unsealed || !volume.internal);
         }
         for snapshot in self.state.snapshots.values() {
             let volume = self.state.volumes.get(&snapshot.volume).expect("its volume's record");

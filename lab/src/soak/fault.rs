@@ -99,7 +99,7 @@ pub enum FaultKind {
 pub enum Rot {
     /// The current contents of a volume.
     Volume,
-    /// A snapshot.
+    /// Blocks that a snapshot has, alone or shared with its volume.
     Snapshot,
 }
 

@@ -15,9 +15,8 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/engine/src/core", "api"),
     ("replicator/engine/src/foreground", "api core"),
     ("replicator/engine/src/jobs", "api core"),
-    ("replicator/engine/src/jobs/compare", "hashes"),
-    ("replicator/engine/src/jobs/repair", ""),
-    ("replicator/engine/src/jobs/resync", "hashes"),
+    ("replicator/engine/src/jobs/check", ""),
+    ("replicator/engine/src/jobs/resync", ""),
     ("replicator/engine/src/jobs/snapshot.rs", ""),
     ("replicator/engine/src/lifecycle", "api core"),
     ("replicator/engine/src/membership", "api core"),
@@ -27,7 +26,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "backup command constraints event failover group history key node outcome placement state table version words",
+        "backup command constraints event failover group history key loss node outcome placement state table version words",
     ),
     (
         "replicator/metadata/src/driver",
@@ -36,7 +35,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/src/control", "config crash_reason meta"),
     (
         "replicator/src/control/attach",
-        "attachments catalog convert device keys node propose status",
+        "attachments catalog convert damage device keys node propose statistics status",
     ),
     ("replicator/src/control/device", "events status"),
     ("replicator/src/meta", ""),

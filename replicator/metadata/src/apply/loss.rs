@@ -61,10 +61,12 @@ impl Change {
         volume: VolumeId,
         snapshots: &BTreeSet<SnapshotId>,
     ) -> Outcome {
-        let mut record = find(state, volume)?.clone();
-        record.losses.accepted.extend(snapshots);
-        record.losses = state.losses_after(&record, &(0..0), &[]);
-        self.put_volume(state, record);
+        let found = find(state, volume)?;
+        let accepted = &found.losses.accepted | snapshots;
+        let accepting =
+            Volume { losses: Losses { accepted, ..found.losses.clone() }, ..found.clone() };
+        let losses = state.losses_after(&accepting, &(0..0), &[]);
+        self.put_volume(state, Volume { losses, ..accepting });
         OK
     }
 }

@@ -89,7 +89,7 @@ fn a_check_reads_only_what_a_version_does_not_share_with_its_base() {
 fn a_check_names_each_corrupt_or_unreadable_block() {
     let (mut node, session) = written();
     corrupt(&mut node, None, 1);
-    node.bad_sector = Some(stored(&node, None, 3));
+    node.fail_reads_of(stored(&node, None, 3));
     assert_eq!(check(&mut node, session, request(None, None, false)), "vDvD");
     let Reply::Blocks(blocks) = node.ask(session, request(None, None, false)) else { panic!() };
     assert_eq!(blocks[3], Block::Damaged { expected: Some(crc32c(filled(BLOCK, 1).as_slice())) });
@@ -217,7 +217,7 @@ fn after_a_shutdown_nothing_is_unverified_even_if_the_power_is_cut() {
         node.step(Input::Admin { op: 1, admin: Admin::Shutdown });
         assert!(node.session(Node::hello(1, 2, Role::Engine)).is_err());
         node.complete_all();
-        assert_eq!(node.admin.remove(&1), Some(Ok(())));
+        assert_eq!(node.admin[&1], Ok(()));
 
         let mut node = node.crash(&mut Rng::new(seed), 2);
         corrupt(&mut node, None, 1);

@@ -62,7 +62,7 @@ pub struct Node {
     /// Returns the errno with which an operation should fail, if any.
     pub fault: Option<fn(&DiskOp) -> Option<i32>>,
     /// Reads of this pool offset fail.
-    pub bad_sector: Option<u64>,
+    bad_sector: Option<u64>,
     next: u64,
     /// The start of the data area, taken as the lowest offset that was ever zeroed.
     data_start: u64,
@@ -161,6 +161,11 @@ impl Node {
     /// From now on, disk operations fail with the errno that `fault` returns for them.
     pub fn fail(&mut self, fault: fn(&DiskOp) -> Option<i32>) {
         self.fault = Some(fault);
+    }
+
+    /// From now on, reads that include this pool offset fail.
+    pub fn fail_reads_of(&mut self, offset: u64) {
+        self.bad_sector = Some(offset);
     }
 
     pub fn heal(&mut self) {

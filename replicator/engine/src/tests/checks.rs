@@ -207,6 +207,25 @@ fn attach_after_a_crash_prefers_the_source_with_trusted_checksums() {
 }
 
 #[test]
+fn attach_takes_a_block_that_its_source_has_lost_from_the_other_member() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    let flushed = world.replicas[1].value(5);
+    world.crash(slot);
+    // A write that was never acknowledged has reached only the source.
+    world.replicas[0].blocks.insert(5, (1_000_000, 1_000_000));
+    world.replicas[0].rot(5);
+    let slot = world.attach(0, &[]);
+    world.run(ms(6000));
+    assert_eq!((world.isr(), world.replicas[0].value(5)), (vec![0, 1], flushed));
+    assert_eq!(
+        world.compare(slot).map(|result| (result.different, result.unrepairable)),
+        Some((0, 0))
+    );
+}
+
+#[test]
 fn resync_keeps_its_progress_through_snapshots_that_fail() {
     let mut world = World::new(3, 2, &[0]);
     world.size = 40 * REGION;

@@ -51,6 +51,7 @@ pub(super) struct RegionCopy {
     /// The number of requests in flight.
     in_flight: u32,
     is_source_damaged: bool,
+    writes_to_source: bool,
 }
 
 impl RegionCopy {
@@ -63,6 +64,7 @@ impl RegionCopy {
             known,
             in_flight: 0,
             is_source_damaged: false,
+            writes_to_source: false,
         }
     }
 
@@ -73,6 +75,11 @@ impl RegionCopy {
     /// Whether the source has failed to read a block.
     pub fn is_source_damaged(&self) -> bool {
         self.is_source_damaged
+    }
+
+    /// Whether a write to the source may be in flight.
+    pub fn writes_to_source(&self) -> bool {
+        self.writes_to_source
     }
 
     /// Requests the hashes from both sides, or reads at once if the differences are known. The
@@ -126,7 +133,10 @@ impl RegionCopy {
                 if data.len() != len as usize || !is_local && crc32c(data.as_slice()) != crc {
                     return Copied::Failed("data were damaged in transit".into());
                 }
-                self.write(core, offset, &data, crc);
+                let Region { source, target, .. } = self.region;
+                let to = if member == target { source } else { target };
+                self.writes_to_source |= to == source;
+                self.write(core, to, offset, &data, crc);
             }
             (Outcome::Replied(Reply::Done), Some(request), _) if request.is_change() => {
                 *copied += match request {
@@ -226,7 +236,9 @@ impl RegionCopy {
         let Region { target, offset, len, .. } = self.region;
         let lags =
             core.config().resumed && core.member(target).info.is_some_and(|info| info.write_back);
-        let is_target_valid = core.is_attaching() && !lags;
+        // A third member may have been reconciled with the source's block before that was damaged.
+        let is_only_target = core.which(|member| member.spec.in_isr).len() == 2;
+        let is_target_valid = core.is_attaching() && is_only_target && !lags;
 
         let mut actions = Vec::new();
         for block in 0..(len / BLOCK) as usize {
@@ -249,6 +261,7 @@ impl RegionCopy {
             let len = run.len() as u64 * BLOCK;
             match run[0] {
                 Action::Keep => {}
+                Action::CopyBack => self.read(core, target, at, len),
                 Action::Copy(source) => self.read(core, source, at, len),
                 Action::MarkLost => {
                     self.send(core, target, Request::MarkLost { offset: at, era: core.era() })
@@ -267,8 +280,8 @@ impl RegionCopy {
         self.send(core, source, request);
     }
 
-    /// Writes the `data` that a source has returned for `offset` to the target.
-    fn write(&mut self, core: &mut Core, offset: u64, data: &Buf, crc: u32) {
+    /// Writes the `data` that were read at `offset` to member `to`.
+    fn write(&mut self, core: &mut Core, to: usize, offset: u64, data: &Buf, crc: u32) {
         for (range, zeros) in what_to_copy::runs(data) {
             let offset = offset + range.start as u64;
             let request = if zeros {
@@ -280,7 +293,7 @@ impl RegionCopy {
                 let crc = if whole { crc } else { crc32c(data.as_slice()) };
                 Request::Write { offset, data, crc, era: core.era() }
             };
-            self.send(core, self.region.target, request);
+            self.send(core, to, request);
         }
     }
 

@@ -10,6 +10,8 @@ pub(super) enum Action {
     /// From this member.
     Copy(usize),
     MarkLost,
+    /// The source gets the target's block instead.
+    CopyBack,
 }
 
 /// Plans one block, given its state on each source. If `is_target_valid`, the target has all acknowledged
@@ -34,7 +36,9 @@ pub(super) fn plan(sources: &[(usize, Block)], target: Block, is_target_valid: b
     }
     // A returning replica may have the only intact copy.
     match target.digest() {
-        Some(digest) if is_target_valid || expected == Some(digest.crc) => Action::Keep,
+        Some(digest) if expected == Some(digest.crc) => Action::Keep,
+        // A later repair could not store it, because it may contradict the source's checksum.
+        Some(_) if is_target_valid => Action::CopyBack,
         None if target == Block::Lost => Action::Keep,
         _ => Action::MarkLost,
     }
@@ -59,7 +63,7 @@ mod tests {
             (&[damaged], Verified(right), false, Action::Keep),
             (&[damaged, Unverified(old)], Verified(right), false, Action::Keep),
             (&[damaged], Verified(old), false, Action::MarkLost),
-            (&[damaged], Verified(old), true, Action::Keep),
+            (&[damaged], Verified(old), true, Action::CopyBack),
             // Its checksum could be forgotten after a crash.
             (&[damaged], damaged, true, Action::MarkLost),
             (&[Lost], Lost, false, Action::Keep),

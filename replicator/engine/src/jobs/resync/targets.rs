@@ -329,6 +329,11 @@ pub fn cancel(cx: &mut impl Context<Resyncs>, target: usize) {
         cx.own().region_copies.iter().filter(|(_, copy)| copy.region().target == target);
     for id in region_copies.map(|(id, _)| *id).collect::<Vec<_>>() {
         if let Some(copy) = cx.own().region_copies.remove(&id) {
+            let source = copy.region().source;
+            // The seal on a new link waits for that write, so that no later one can overtake it (R3).
+            if copy.writes_to_source() && cx.member(source).is_up() {
+                cx.fail_link(source, "a resync was aborted while it wrote to its source");
+            }
             cx.withdraw(copy.region().offset, LockOwner::Job(Job::Copy(id)));
         }
     }

@@ -3,6 +3,7 @@
 use super::grants::Verdict;
 use super::meter::Statistics;
 use super::pool::OpenPool;
+use super::write_back_log::WriteBackLog;
 use encryption::DataKey;
 use engine::{
     Barrier, CompareResult, IsrAnswer, IsrView, MemberSpec, SnapshotError, SnapshotTaken, Status,
@@ -272,6 +273,11 @@ pub(super) enum Command {
     },
     ExpectEnd {
         volume: VolumeId,
+        answer: Answer<()>,
+    },
+    LogWriteBack {
+        volume: VolumeId,
+        log: WriteBackLog,
         answer: Answer<()>,
     },
     DetachFrontends {

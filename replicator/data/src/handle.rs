@@ -5,6 +5,7 @@ use super::directory::Directory;
 use super::grants::Verdict;
 use super::pool::{DataConfig, PoolError, listen};
 use super::pool_thread::PoolThread;
+use super::write_back_log::WriteBackLog;
 use core::ops::Range;
 use encryption::DataKey;
 use engine::{
@@ -266,6 +267,18 @@ impl DataHandle {
     /// [`DataError::Ended`].
     pub async fn expect_end(&self, volume: VolumeId) -> Result<(), DataError> {
         self.call(volume, |answer| Command::ExpectEnd { volume, answer }).await
+    }
+
+    /// Keeps `log` current from now on. The volume must not have a front-end yet.
+    ///
+    /// # Errors
+    /// [`DataError::NotAttached`] or [`DataError::Ended`].
+    pub async fn log_write_back(
+        &self,
+        volume: VolumeId,
+        log: WriteBackLog,
+    ) -> Result<(), DataError> {
+        self.call(volume, |answer| Command::LogWriteBack { volume, log, answer }).await
     }
 
     /// Stops all front-ends of the volume and returns when they are gone.

@@ -43,6 +43,7 @@ mod pool_thread;
 mod sealers;
 mod thread;
 mod volumes;
+mod write_back_log;
 
 pub use boot_file::BootFile;
 pub use command::{DataError, DataEvent, EngineSpec};
@@ -54,3 +55,4 @@ pub use pool::{
     pool_id, retry_while_in_use, wipe_pool,
 };
 pub use pool_thread::PoolThread;
+pub use write_back_log::WriteBackLog;

@@ -455,6 +455,9 @@ impl Thread {
                 frontends.expect_end(volume);
                 let _ = answer.send(Ok(()));
             }
+            Command::LogWriteBack { volume, log, answer } => {
+                let _ = answer.send(volumes.log_write_back(volume, log));
+            }
             Command::DetachFrontends { volume, answer } => {
                 frontends.detach(cx, volumes, volume, answer);
             }

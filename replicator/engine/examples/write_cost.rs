@@ -56,6 +56,7 @@ fn config() -> EngineConfig {
         process: Default::default(),
         snapshots_only: false,
         resumed: false,
+        unreplicated: None,
         timeouts: types::Timeouts::DEFAULT,
         isr_version: IsrVersion(0),
         members: (1..=3).map(member).collect(),

@@ -46,6 +46,9 @@ pub struct EngineConfig {
     /// relies on that engine's acknowledged writes, so this one fails rather than silently lose
     /// them (R10).
     pub resumed: bool,
+    /// If `resumed`, the byte ranges of the acknowledged writes that only the local replica may have, as
+    /// the last active engine left them in its [`Output::Unreplicated`]. `None` if they are unknown.
+    pub unreplicated: Option<Vec<Range<u64>>>,
     /// Whether the volume was deleted, so that a resync copies only its snapshots. The replicas'
     /// current contents are undefined, and must not be read.
     pub snapshots_only: bool,
@@ -232,11 +235,22 @@ impl CompareResult {
     pub const MAX_LISTED: usize = 1 << 16;
 }
 
+/// The number of slots of [`Output::Unreplicated`].
+pub const UNREPLICATED_SLOTS: usize = 500;
+
 /// An action that the caller of [`crate::Engine::step`] must carry out, or a notification.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
     /// Answers [`Input::Io`].
     Complete { id: IoId, result: BlockResult },
+    /// A write is about to be acknowledged early (R28), or has reached all members. Record that where it
+    /// outlives this process, before carrying out the next output. See [`EngineConfig::unreplicated`].
+    Unreplicated {
+        /// Below [`UNREPLICATED_SLOTS`]. All slots are empty when the engine becomes active.
+        slot: usize,
+        /// Whole blocks. An empty range empties the slot.
+        bytes: Range<u64>,
+    },
     /// Connect to a replica and send `hello`. Answer with [`Input::Connected`] or
     /// [`Input::Disconnected`].
     Connect {

@@ -64,6 +64,7 @@ use types::{Instant, IoError, REGION};
 ///     process: Default::default(),
 ///     snapshots_only: false,
 ///     resumed: false,
+///     unreplicated: None,
 ///     isr_version: IsrVersion(1),
 ///     members: vec![member(1), member(2)],
 ///     timeouts: types::Timeouts::DEFAULT,
@@ -406,6 +407,7 @@ impl Parts {
             Purpose::Foreground(_) | Purpose::Ping | Purpose::DiskProbe => {}
             Purpose::Seal => links::seal_answered(self, answer),
             Purpose::ReadBack(expected) => links::read_back_answered(self, expected, &answer),
+            Purpose::CatchUp => attach::catch_up_answered(self, answer),
             Purpose::IsrMark { number } => {
                 self.core.isr_mark_answered(number, &answer);
                 if answer.succeeded() {

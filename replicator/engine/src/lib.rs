@@ -78,7 +78,7 @@ mod membership;
 pub use crate::api::{
     Barrier, CompareResult, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, LostAction,
     MemberRole, MemberSpec, MemberStatus, Output, Pause, Progress, ResyncWindow, ScrubStatus,
-    SnapshotError, SnapshotTaken, Status, Waiting,
+    SnapshotError, SnapshotTaken, Status, UNREPLICATED_SLOTS, Waiting,
 };
 pub use crate::engine::Engine;
 

@@ -44,6 +44,8 @@ fn main() -> anyhow::Result<()> {
     // devices that it has to remove. Both settings need privileges and are best effort.
     let _ = std::fs::write("/proc/self/oom_score_adj", "-1000");
     let _ = hostio::process::io_flusher();
+    // Each device takes up to three descriptors.
+    let _ = hostio::process::raise_nofile();
     let grace = Duration::from_secs(cli.grace_seconds);
     if let Some(socket) = cli.socket {
         if let Some(directory) = socket.parent() {

@@ -21,7 +21,8 @@ const MAX_CLIENTS: usize = 8;
 /// How long a terminating service waits for a daemon to take its devices. It is shorter than
 /// Kubernetes' termination grace period.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
-const MAX_DEVICES: usize = 4096;
+/// Keys and write-back logs count too.
+const MAX_DEVICES: usize = 3 * 4096;
 
 #[derive(Debug)]
 struct Entry {

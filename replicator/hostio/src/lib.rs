@@ -24,6 +24,7 @@ pub mod pool;
 pub mod process;
 pub mod reserve;
 mod ring;
+pub mod shared_page;
 pub mod space;
 pub mod superblock;
 pub mod tap;

@@ -137,6 +137,7 @@ impl DataNodes {
             process: Process { node: self.nodes[at].id, ..Process::default() },
             snapshots_only: false,
             resumed: false,
+            unreplicated: None,
             timeouts: types::Timeouts::DEFAULT,
             isr_version: self.version,
             members: self.members(at),

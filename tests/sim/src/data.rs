@@ -581,6 +581,9 @@ impl World {
                     format!("node {} epoch {epoch}: waiting for free space: {waiting:?}", n + 1)
                 });
             }
+            EngineOutput::Unreplicated { slot, bytes } => {
+                self.nodes[n].write_back_logs.entry(id).or_default().insert(slot, bytes);
+            }
             EngineOutput::Paused => self.counters.count(Counter::Pauses, 1),
             EngineOutput::Failed { reason } => {
                 self.note(|| format!("node {} epoch {epoch}: engine failed: {reason}", n + 1));

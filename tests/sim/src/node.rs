@@ -10,6 +10,7 @@ use crate::hardware::Hardware;
 use crate::meta::{Meta, RaftDisk};
 use crate::rng::Rng;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use types::{BootId, EngineInstance, Epoch, NodeId, ReplicaId, VolumeId};
 use uuid::Uuid;
 
@@ -32,6 +33,8 @@ pub struct Node {
     pub run: u64,
     /// The daemon, if it is running.
     pub process: Option<Process>,
+    /// The slots of each volume's write-back log, which outlives the daemon.
+    pub write_back_logs: BTreeMap<VolumeId, BTreeMap<usize, Range<u64>>>,
     /// The daemon is frozen (SIGSTOP, a starved machine) until this time.
     pub frozen: Time,
     /// When a proposed ISR change last got no reply.
@@ -102,6 +105,7 @@ impl Node {
             raft: RaftDisk::default(),
             run: 0,
             process: None,
+            write_back_logs: BTreeMap::new(),
             frozen: 0,
             unanswered: 0,
             missed: Vec::new(),

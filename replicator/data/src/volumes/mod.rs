@@ -12,6 +12,7 @@ use crate::context::{Context, SessionClient, Work};
 use crate::link::Link;
 use crate::meter::{IoStatistics, Meter};
 use crate::net::{Connections, Purpose};
+use crate::write_back_log::WriteBackLog;
 use crypt::Crypt;
 use encryption::DataKey;
 use engine::{Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, SnapshotTaken};
@@ -24,7 +25,9 @@ use std::time::Duration;
 use throttle::Throttle;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
-use types::{BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, SnapshotId, VolumeId};
+use types::{
+    BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, ReplicaId, SnapshotId, VolumeId,
+};
 use wire::Hello;
 
 /// Marks the block requests of the control plane. The ids of front-ends never have this bit.
@@ -82,6 +85,7 @@ impl Volumes {
             crypt: key.map(Crypt::new),
             engine: Engine::new(spec).scrubbing(self.scrub_interval),
             links: BTreeMap::new(),
+            write_back_log: None,
             next_tick: None,
             throttle: Throttle::default(),
             share: Share::default(),
@@ -122,6 +126,16 @@ impl Volumes {
             volume.throttle.set(limits);
             volume.release_due(cx);
         }
+    }
+
+    pub(crate) fn log_write_back(
+        &mut self,
+        id: VolumeId,
+        log: WriteBackLog,
+    ) -> Result<(), DataError> {
+        let volume = self.attached.get_mut(&id).ok_or(DataError::NotAttached(id))?;
+        volume.write_back_log = Some(log);
+        Ok(())
     }
 
     /// Removes the rate limits of a volume, so that waiting requests complete soon.
@@ -312,6 +326,7 @@ pub(crate) struct Volume {
     engine: Engine,
     crypt: Option<Crypt>,
     links: BTreeMap<LinkId, Link>,
+    write_back_log: Option<WriteBackLog>,
     next_tick: Option<Instant>,
     throttle: Throttle,
     share: Share,
@@ -359,14 +374,19 @@ impl Volume {
                     crypt.complete(id, &mut result);
                 }
                 if id.0 & CONTROL_IO != 0 {
-respond(self.pending.ios.remove(&(id.0 ^ CONTROL_IO)), Ok(result));
-return None;
-}
-self.meter.end(cx.now(), id.0, result.is_ok());
+                    respond(self.pending.ios.remove(&(id.0 ^ CONTROL_IO)), Ok(result));
+                    return None;
+                }
+                self.meter.end(cx.now(), id.0, result.is_ok());
                 if let Some((id, op)) = self.throttle.completed() {
                     cx.queue(Work::Engine(volume, Input::Io { id, op }));
                 }
                 cx.queue(Work::Frontend(id, result));
+            }
+            Output::Unreplicated { slot, bytes } => {
+                if let Some(log) = &self.write_back_log {
+                    log.set(slot, &bytes);
+                }
             }
             Output::Connect { link, address, hello } => self.connect(cx, net, link, address, hello),
             Output::Send { link, seq, request, background } => {
@@ -385,11 +405,7 @@ self.meter.end(cx.now(), id.0, result.is_ok());
             }
             Output::Propose { ticket, version: isr_version, change } => cx.report(match change {
                 IsrChange::Shrink(remove) => {
-                    let members = self.engine.status().members;
-                    for left in members.iter().filter(|m| remove.contains(&m.replica)) {
-                        let (replica, node, why) = (left.replica, left.node, left.disconnect_reason);
-                        warn!(%volume, %epoch, %replica, %node, why, "removing a replica from the in-sync set");
-                    }
+                    self.log_removal(&remove);
                     DataEvent::ShrinkIsr { volume, epoch, isr_version, remove, ticket }
                 }
                 IsrChange::Grow(add) => {
@@ -409,7 +425,9 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                 warn!(%volume, %epoch, %replica, blocks, "repaired corrupt or unreadable blocks");
                 cx.report(DataEvent::Repaired { volume, replica, blocks });
             }
-            Output::Checked { region, lost } => cx.report(DataEvent::Checked { volume, region, lost }),
+            Output::Checked { region, lost } => {
+                cx.report(DataEvent::Checked { volume, region, lost })
+            }
             Output::ReplicasDiffer { blocks } => {
                 warn!(%volume, %epoch, blocks, "in-sync replicas differ");
                 cx.report(DataEvent::ReplicasDiffer { volume, blocks });
@@ -423,10 +441,14 @@ self.meter.end(cx.now(), id.0, result.is_ok());
                     info!(%volume, %epoch, pause, "snapshot taken; writes were paused meanwhile");
                 }
                 self.pending.barriers.remove(&ticket);
-let answer = self.pending.snapshots.remove(&ticket);
+                let answer = self.pending.snapshots.remove(&ticket);
                 respond(answer, result.map_err(DataError::Snapshot));
             }
-Output::AtBarrier { ticket, barrier } => { if let Some(to) = self.pending.barriers.get(&ticket) { let _ = to.send(barrier); } }
+            Output::AtBarrier { ticket, barrier } => {
+                if let Some(to) = self.pending.barriers.get(&ticket) {
+                    let _ = to.send(barrier);
+                }
+            }
             Output::Reverted { ticket, result } => {
                 let answer = self.pending.reverts.remove(&ticket);
                 respond(answer, result.map_err(DataError::Revert));
@@ -435,7 +457,7 @@ Output::AtBarrier { ticket, barrier } => { if let Some(to) = self.pending.barrie
                 cx.report(DataEvent::SpaceWait { volume, epoch, waiting });
             }
             Output::Paused => cx.report(DataEvent::Paused { volume, epoch }),
-Output::Failed { reason } => {
+            Output::Failed { reason } => {
                 warn!(%volume, %epoch, reason, "engine failed: every I/O gets an error");
                 respond(self.pending.start.take(), Err(DataError::Engine(reason.clone())));
                 self.lift_limits(cx);
@@ -444,6 +466,20 @@ Output::Failed { reason } => {
             Output::Stopped { clean } => return Some(Stopped { clean }),
         }
         None
+    }
+
+    fn log_removal(&self, replicas: &[ReplicaId]) {
+        let members = self.engine.status().members;
+        for member in members.iter().filter(|member| replicas.contains(&member.replica)) {
+            warn!(
+                volume = %self.id,
+                epoch = %self.epoch,
+                replica = %member.replica,
+                node = %member.node,
+                why = member.disconnect_reason,
+                "removing a replica from the in-sync set"
+            );
+        }
     }
 
     /// Opens a link to the node at `address`, or to a pool of this node if that is `None`.

@@ -226,7 +226,10 @@ fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply
         WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
         // A replica that refuses a job or a snapshot, for example for lack of space, is still in
         // sync.
-        _ => matches!(purpose, Purpose::Job(_) | Purpose::Snapshot { .. } | Purpose::ReadBack(_)),
+        _ => matches!(
+            purpose,
+            Purpose::Job(_) | Purpose::Snapshot { .. } | Purpose::ReadBack(_) | Purpose::CatchUp
+        ),
     };
     let (fatal, outcome) = match reply {
         Reply::Failed(error) => {

@@ -16,6 +16,8 @@ use wire::{Hello, Reply, Request, Role, SealInfo};
 
 /// The delay between connection attempts.
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
+/// How long a disk may need to report a bad sector. It is the kernel's timeout for a disk command.
+pub const BAD_SECTOR_TIMEOUT: Duration = Duration::from_secs(30);
 /// A disk counts as stalled after this long without progress.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
@@ -61,6 +63,7 @@ impl Core {
         let Some(index) = self.member_of(link) else { return };
         self.members[index].link = Link::Sealing { id: link, since: self.now() };
         self.members[index].heard = self.now();
+        self.members[index].read_back = None;
         self.send_to(index, Purpose::Seal, Request::Seal);
     }
 

@@ -105,6 +105,10 @@ pub struct Member {
     /// index may be reused.
     pub removed: bool,
     pub unverified: Unverified,
+    /// While it is a target: snapshots are taken faster than its resync transfers them.
+    pub outrun: bool,
+    /// It has received the writes that the previous engine left unreplicated (R28).
+    pub(super) caught_up: bool,
     /// Up to which total demand of all writes it has reported free space.
     pub(super) space_limit: u64,
     pub(super) deferred: Deferred,
@@ -137,6 +141,8 @@ impl Member {
             older_image: None,
             removed: false,
             unverified: Unverified::default(),
+            outrun: false,
+            caught_up: false,
             space_limit: 0,
             deferred: Deferred::default(),
             recent: RecentChanges::default(),
@@ -160,6 +166,11 @@ impl Member {
 
     pub fn is_up(&self) -> bool {
         matches!(self.link, Link::Up { .. })
+    }
+
+    /// Whether it has answered the seal of its current link, but not yet the reads that follow.
+    pub fn is_reading_back(&self) -> bool {
+        matches!(self.link, Link::Sealing { .. }) && self.read_back.is_some()
     }
 
     /// Whether the replica has answered a seal of this engine.

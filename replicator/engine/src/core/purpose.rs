@@ -93,6 +93,8 @@ pub enum Purpose {
     Seal,
     /// Checks that a member which has just been sealed still has a change that it confirmed (R11).
     ReadBack(Content),
+    /// Copies a write that the previous engine left unreplicated (R28).
+    CatchUp,
     Ping,
     /// Gives an idle disk some work, so that its stall would be reported.
     DiskProbe,

@@ -51,6 +51,14 @@ impl Core {
         self.members[index].unverified.remove(region);
     }
 
+    pub fn set_outrun(&mut self, index: usize, outrun: bool) {
+        self.members[index].outrun = outrun;
+    }
+
+    pub fn set_caught_up(&mut self, index: usize) {
+        self.members[index].caught_up = true;
+    }
+
     // ---- the state in Raft -------------------------------------------------------------------
 
     pub fn isr_version(&self) -> IsrVersion {

@@ -8,13 +8,14 @@
 //! - A flush must cover it. The flush follows it on each link, without waiting for the reply (R29).
 //! - It cannot be rolled back, so it is acknowledged early only if all members have reported space.
 //! - If this process dies, only the local replica has it. The ISR mark says so on every member
-//!   beforehand, and an engine that resumes the device accepts no other source (R10).
+//!   beforehand, and an engine that resumes the device accepts no source that may lack it (R10).
 
 use super::in_flight::InFlightRequest;
 use super::mask::Mask;
 use super::member::Member;
 use super::purpose::{Kind, Requester};
 use super::state::Core;
+use crate::api::{Output, UNREPLICATED_SLOTS};
 use core::ops::Range;
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -23,7 +24,22 @@ use wire::Request;
 /// How often a member is asked for its free space while writes exceed its last report.
 const SPACE_REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The slot of [`Output::Unreplicated`] for the write at `position`.
+fn slot_of(position: u64) -> usize {
+    (position % UNREPLICATED_SLOTS as u64) as usize
+}
+
 impl Core {
+    /// During the attach, the members that may lack writes which the previous engine acknowledged to a user
+    /// who is still running. They can be reconciled, but cannot be the source.
+    pub fn lagging_at_resume(&self) -> Mask {
+        let all_replicated = self.config().unreplicated.as_ref().is_some_and(Vec::is_empty);
+        if !self.config().resumed || all_replicated || planted(Bug::ResumeFromLaggingMember) {
+            return Mask::default();
+        }
+        self.which(|m| !m.is_local() && !m.caught_up && m.info.is_some_and(|info| info.write_back))
+    }
+
     fn writes_back(&self) -> bool {
         // While a replica moves between two pools of this node, a successor could not tell which of
         // the two has an unreplicated write.
@@ -61,14 +77,19 @@ impl Core {
             return false;
         }
         let position = self.completed_writes() + 1;
+        let oldest = self.unreplicated.oldest().unwrap_or(position);
+        if position - oldest >= UNREPLICATED_SLOTS as u64 {
+            return false;
+        }
         let eligible = |req: &&mut InFlightRequest| {
-            matches!(req.request(), Request::Write { .. })
-                && !req.is_unreplicated()
-                && req.acked_and_full().1.is_empty()
+            !req.is_unreplicated() && req.acked_and_full().1.is_empty()
         };
         let Some(req) = self.in_flight.get_mut(seq).filter(eligible) else { return false };
+        let Request::Write { offset, data, .. } = req.request() else { return false };
+        let bytes = *offset..offset + data.len() as u64;
         req.hand_over(Requester::WriteBack(position));
         self.unreplicated.insert(position, seq);
+        self.emit(Output::Unreplicated { slot: slot_of(position), bytes });
         true
     }
 
@@ -84,6 +105,7 @@ impl Core {
     /// Records that all required members have the unreplicated write at `position`.
     pub fn replicated(&mut self, position: u64) {
         self.unreplicated.remove(position);
+        self.emit(Output::Unreplicated { slot: slot_of(position), bytes: 0..0 });
     }
 
     /// The members that lack an acknowledged write to any of these bytes.

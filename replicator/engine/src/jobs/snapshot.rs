@@ -11,9 +11,10 @@
 //! from the other members.
 //!
 //! A resync target that already receives new writes would miss the snapshot, so its resync returns to
-//! the snapshots, and keeps what it has copied. One that is still receiving older snapshots continues, and gets this one afterwards. The
-//! engine briefly waits for a target that only misses the writes since the last snapshot, so that
-//! it can join even if snapshots are taken continuously.
+//! the snapshots, and keeps what it has copied. One that is still receiving older snapshots continues,
+//! and gets this one afterwards. The engine briefly waits for a target that only misses the writes since
+//! the last snapshot, so that it can join even if snapshots are taken continuously. If that has not been
+//! enough several times, the resync is *outrun*, and snapshots are refused until it has ended (R27).
 //!
 //! A member of a group also waits at each [`Barrier`]. It succeeds only if it still holds its writes
 //! when it learns that all members hold theirs (docs/decisions/0081-group-snapshots.md).
@@ -149,7 +150,14 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
     }
     let (required, waited) = (core.which(Member::is_required), core.now().since(taking.since));
     let step = taking.step;
+    let is_postponed = !taking.revert && core.members().iter().any(is_outrun);
     match step {
+        Step::Waiting if is_postponed && waited < JOIN_WAIT_TIMEOUT => {}
+        Step::Waiting if is_postponed => {
+            let reason = "a replica is being rebuilt, and cannot keep up with further snapshots; \
+                          retry when it is in sync";
+            abort(cx, reason);
+        }
         Step::Waiting
             if (waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced))
                 && taking.reach(core, Barrier::Started) =>
@@ -201,6 +209,10 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
 /// joining, no era can be closed, and its `Grow` would make Raft refuse the snapshot.
 fn is_nearly_synced(member: &Member) -> bool {
     matches!(member.state, MemberState::Syncing(Lacks::LatestWrites) | MemberState::Joining(_))
+}
+
+fn is_outrun(member: &Member) -> bool {
+    member.is_syncing() && member.outrun
 }
 
 fn hold(cx: &mut impl Context<Snapshotter>) {

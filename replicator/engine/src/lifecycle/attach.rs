@@ -7,8 +7,9 @@
 //! rebooted (R20). Other such members get about a second to be reconciled with it. The rest are
 //! left out of the new ISR, and are resynced in the background once I/O has started.
 
+use super::catch_up::{CatchUp, Progress};
 use crate::api::{IsrView, Output};
-use crate::core::{Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
+use crate::core::{Answer, Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{EraStamp, Instant, IoError, LEASE};
@@ -21,17 +22,26 @@ const SEAL_TIMEOUT: Duration = Duration::from_millis(LEASE.as_millis() as u64 + 
 /// The attach fails if no member at all has been sealed after this long.
 const FIRST_SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// How long a [`CatchUp`], which copies at most 1 MiB, may delay the attach.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// How long reconciliation may delay the first I/O (R20).
 const RECONCILE_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// The progress of the attach during [`Phase::Attaching`].
 #[derive(Default)]
-pub struct Attach(Option<Step>);
+pub struct Attach {
+    step: Option<Step>,
+    /// There is only one attempt, so no answer can belong to an earlier one.
+    has_tried_catch_up: bool,
+}
 
 #[derive(Clone, Copy)]
 enum Step {
     /// Waiting for seals (R2, R3).
     Sealing { since: Instant },
+    /// The best source lacks unreplicated writes. Afterwards, the sealing that began at `since` continues.
+    CatchingUp { catch_up: CatchUp, since: Instant, until: Instant },
     /// The previous attachment ended uncleanly, and the other members are being resynced from
     /// `source`.
     Reconciling {
@@ -45,9 +55,13 @@ enum Step {
 impl Attach {
     /// Adjusts the timers after the process was stalled until `now`.
     pub fn stalled(&mut self, now: Instant) {
-        match &mut self.0 {
+        match &mut self.step {
             // The only member with all data may have replied during the stall, so wait again.
             Some(Step::Sealing { since }) => *since = now,
+            Some(Step::CatchingUp { since, until, .. }) => {
+                *since = now;
+                *until = now.after(CATCH_UP_TIMEOUT);
+            }
             // A reply from before the stall no longer proves that the source is alive.
             Some(Step::Reconciling { asked, .. }) => *asked = None,
             None => {}
@@ -56,12 +70,12 @@ impl Attach {
 
     #[cfg(test)]
     pub fn has_pinged_source(&self) -> bool {
-        matches!(self.0, Some(Step::Reconciling { asked: Some(_), .. }))
+        matches!(self.step, Some(Step::Reconciling { asked: Some(_), .. }))
     }
 }
 
 fn step(cx: &mut impl Context<Attach>) -> Option<Step> {
-    cx.own().0.filter(|_| cx.is_attaching())
+    cx.own().step.filter(|_| cx.is_attaching())
 }
 
 pub fn start(cx: &mut impl Context<Attach>) {
@@ -69,7 +83,7 @@ pub fn start(cx: &mut impl Context<Attach>) {
         return;
     }
     cx.enter(Phase::Attaching);
-    cx.own().0 = Some(Step::Sealing { since: cx.now() });
+    cx.own().step = Some(Step::Sealing { since: cx.now() });
     let in_sync = cx.which(Member::in_sync);
     in_sync.iter().for_each(|index| cx.connect(index));
     if in_sync.is_empty() {
@@ -82,7 +96,8 @@ pub fn advance(cx: &mut impl Context<Attach>) {
     match step(cx) {
         Some(Step::Sealing { .. }) => check_sealed(cx),
         Some(Step::Reconciling { .. }) => check_reconciled(cx),
-        None => {}
+        Some(Step::CatchingUp { until, .. }) if cx.now() >= until => end_catch_up(cx, false),
+        Some(Step::CatchingUp { .. }) | None => {}
     }
 }
 
@@ -100,7 +115,7 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
     // member whose node is marked as down may still be reachable from here, so in that case it gets
     // one attempt.
-    let doubtful = intact.without(lagging(cx)).is_empty();
+    let doubtful = intact.without(cx.lagging_at_resume()).is_empty();
     let awaited = |m: &Member| {
         let untried = m.failures == 0;
         !m.broken && if m.spec.node_down { doubtful && untried } else { doubtful || untried }
@@ -111,15 +126,8 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
             cx.fail(IoError::Io, "no in-sync replica could be sealed");
         }
     } else if pending.is_empty() || waited > SEAL_TIMEOUT {
-        choose_source(cx, sealed, intact);
+        choose_source(cx, since, sealed, intact);
     }
-}
-
-/// The members that may lack writes which the previous engine acknowledged to a user who is still
-/// running (R28). They can be reconciled, but cannot be the source.
-fn lagging(core: &Core) -> Mask {
-    let matters = core.config().resumed && !planted(Bug::ResumeFromLaggingMember);
-    core.which(|m| matters && !m.is_local() && m.info.is_some_and(|info| info.write_back))
 }
 
 /// The latest era that any of `members` has closed.
@@ -129,9 +137,9 @@ fn last_closed_era(core: &Core, members: Mask) -> Option<EraStamp> {
 
 /// Activates at once after a clean detach. Otherwise chooses a source and reconciles the others
 /// with it (R20). `intact` are the `sealed` members that cannot have lost a write.
-fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
+fn choose_source(cx: &mut impl Context<Attach>, since: Instant, sealed: Mask, intact: Mask) {
     let (own, core) = cx.split();
-    let lagging = lagging(core);
+    let lagging = core.lagging_at_resume();
     if core.config().resumed && intact.without(lagging).is_empty() {
         let reason = "the device is poisoned: every reachable in-sync replica may have lost \
                       writes that the application still relies on";
@@ -155,10 +163,21 @@ fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
         let member = core.member(*index);
         let older = last_closed(*index) < newest;
         let unverified = !member.unverified.is_empty();
-        (!same_boot(index), lagging.has(*index), older, unverified, !member.is_local())
+        (!same_boot(index), older, unverified, !member.is_local())
     };
-    let Some(source) = sealed.iter().min_by_key(rank) else { return };
-    own.0 =
+    let Some(source) = sealed.without(lagging).iter().min_by_key(rank) else { return };
+    let best = sealed.iter().min_by_key(rank).unwrap_or(source);
+    let is_worth_catching_up = lagging.has(best) && core.member(source).is_local();
+    if is_worth_catching_up
+        && !own.has_tried_catch_up
+        && let Some(catch_up) = CatchUp::begin(core, source, best)
+    {
+        own.has_tried_catch_up = true;
+        let until = core.now().after(CATCH_UP_TIMEOUT);
+        own.step = Some(Step::CatchingUp { catch_up, since, until });
+        return;
+    }
+    own.step =
         Some(Step::Reconciling { source, until: core.now().after(RECONCILE_TIMEOUT), asked: None });
     for target in sealed.without(Mask::one(source)).iter() {
         // A member that may have lost acknowledged writes is not reconciled while it is in the
@@ -169,6 +188,33 @@ fn choose_source(cx: &mut impl Context<Attach>, sealed: Mask, intact: Mask) {
         }
     }
     check_reconciled(cx);
+}
+
+pub fn catch_up_answered(cx: &mut impl Context<Attach>, answer: Answer) {
+    let (own, core) = cx.split();
+    let Some(Step::CatchingUp { catch_up, .. }) = &mut own.step else { return };
+    if !core.is_attaching() {
+        return;
+    }
+    match catch_up.answered(core, answer) {
+        Progress::Copying => {}
+        Progress::Done => end_catch_up(cx, true),
+        Progress::Failed => end_catch_up(cx, false),
+    }
+}
+
+/// Chooses the source again.
+fn end_catch_up(cx: &mut impl Context<Attach>, succeeded: bool) {
+    let Some(Step::CatchingUp { catch_up, since, .. }) = step(cx) else { return };
+    cx.own().step = Some(Step::Sealing { since });
+    if succeeded {
+        cx.set_caught_up(catch_up.target);
+        check_sealed(cx);
+    } else {
+        // A write may still be in flight there. The seal on a new link waits for it (R3).
+        cx.drop_link(catch_up.target);
+        cx.forget(catch_up.target);
+    }
 }
 
 /// Requests activation once reconciliation has finished or timed out.
@@ -191,7 +237,7 @@ pub fn check_reconciled(cx: &mut impl Context<Attach>) {
         Some(at) if cx.member(source).alive_at >= at => request_activation(cx, isr),
         Some(_) => {}
         None => {
-            cx.own().0 = Some(Step::Reconciling { source, until, asked: Some(cx.now()) });
+            cx.own().step = Some(Step::Reconciling { source, until, asked: Some(cx.now()) });
             cx.ping(source);
         }
     }
@@ -200,7 +246,7 @@ pub fn check_reconciled(cx: &mut impl Context<Attach>) {
 /// Seals and chooses again after the source was disconnected. Nothing has been acknowledged yet, so
 /// that is safe.
 fn start_over(cx: &mut impl Context<Attach>) {
-    cx.own().0 = Some(Step::Sealing { since: cx.now() });
+    cx.own().step = Some(Step::Sealing { since: cx.now() });
     for index in 0..cx.members().len() {
         let resynced = cx.member(index).is_target();
         cx.reinstate(index);

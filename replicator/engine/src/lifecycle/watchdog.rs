@@ -8,7 +8,8 @@
 
 use crate::api::{Output, Pause};
 use crate::core::{
-    Bus, Core, Event, InFlightRequest, Io, Job, Kind, LockOwner, Mask, Member, Purpose, Requester,
+    BAD_SECTOR_TIMEOUT, Bus, Core, Event, InFlightRequest, Io, Job, Kind, LockOwner, Mask, Member,
+    Purpose, Requester,
 };
 use core::time::Duration;
 use types::{Instant, IoError};
@@ -17,9 +18,6 @@ use types::{Instant, IoError};
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
 /// A volume with a launched I/O of this age is slow regardless of its background jobs.
 const CONGESTED: Duration = Duration::from_secs(1);
-
-/// How long a disk may need to report a bad sector. It is the kernel's timeout for a disk command.
-const BAD_SECTOR_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct Watchdog {

@@ -3,8 +3,8 @@
 
 use crate::api::LinkId;
 use crate::core::{
-    Admission, Answer, Bus, Content, Core, Event, Link, Member, MemberState, Outcome, Phase,
-    StopStep,
+    Admission, Answer, BAD_SECTOR_TIMEOUT, Bus, Content, Core, Event, Link, Member, MemberState,
+    Outcome, Phase, StopStep,
 };
 use core::time::Duration;
 use types::LEASE;
@@ -28,8 +28,7 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
         Link::Connecting { since, .. } if now.since(since) > CONNECT_TIMEOUT => {
             bus.fail_link(index, "the connection attempt timed out");
         }
-        // A seal may have to wait for an earlier engine's lease to expire (R3), but no longer.
-        Link::Sealing { since, .. } if now.since(since) > LEASE + CONNECT_TIMEOUT => {
+        Link::Sealing { since, .. } if now.since(since) > seal_timeout(bus, member) => {
             bus.fail_link(index, "the seal timed out");
         }
         Link::Up { .. } if now.since(member.heard) > bus.config().timeouts.link => {
@@ -46,6 +45,15 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
         }
         Link::Down { .. } | Link::Connecting { .. } | Link::Sealing { .. } => {}
     }
+}
+
+fn seal_timeout(core: &Core, member: &Member) -> Duration {
+    // A new link would meet the same bad sector.
+    if member.is_reading_back() && core.which(Member::is_source).is_empty() {
+        return BAD_SECTOR_TIMEOUT + CONNECT_TIMEOUT;
+    }
+    // A seal may have to wait for an earlier engine's lease to expire (R3), but no longer.
+    LEASE + CONNECT_TIMEOUT
 }
 
 /// Reconnects without waiting for the backoff or for TCP to retransmit a SYN.

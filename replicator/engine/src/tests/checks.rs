@@ -264,3 +264,52 @@ fn resync_waits_for_a_disk_that_is_slow_to_report_a_bad_sector() {
     world.run(ms(60_000));
     assert_eq!((world.isr(), world.all_lost()), (vec![0, 1], vec![lost(None, 5)]));
 }
+
+#[test]
+fn last_replica_reconnects_although_a_recent_write_is_on_a_slow_bad_sector() {
+    let (mut world, slot) = degraded();
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    world.replicas[0].unreadable.insert(5);
+    world.replicas[0].extra =
+        |request| ms(if matches!(request, Request::Read { .. }) { 7000 } else { 0 });
+    world.cut(0, ms(0));
+    world.run(ms(10_000));
+    let write = world.write(slot, 6, 1, true);
+    world.run(ms(100));
+    assert_eq!(world.result(write), Some(Ok(())));
+}
+
+#[test]
+fn snapshots_are_refused_until_a_resync_that_they_outrun_has_ended() {
+    const REGIONS: u64 = 40;
+    let mut world = World::new(3, 2, &[0]);
+    world.size = REGIONS * REGION;
+    for replica in &mut world.replicas {
+        replica.size = world.size;
+    }
+    for region in 0..REGIONS {
+        world.replicas[0].preset(region * REGION / BLOCK, 1_000_000 + region);
+    }
+    let slot = world.attach(0, &[]);
+    world.run(ms(20));
+    // Comparing all regions takes longer than the interval, in which all are written again.
+    world.replicas[1].extra =
+        |request| ms(if matches!(request, Request::Hash { .. }) { 600 } else { 0 });
+    let mut snapshots = 0;
+    while world.isr() == [0] {
+        assert!(snapshots < 40, "the resync never ends");
+        for region in 0..REGIONS {
+            world.write(slot, region * REGION / BLOCK, 1, false);
+        }
+        world.snapshot(slot);
+        snapshots += 1;
+        world.run(ms(10_000));
+    }
+    world.snapshot(slot);
+    world.run(ms(1000));
+    let results = &world.slots[slot].snapshots;
+    assert!(results[..4].iter().all(Result::is_ok) && results[snapshots].is_ok(), "{results:?}");
+    let refusal = results.iter().find_map(|result| result.as_ref().err()).unwrap();
+    assert!(refusal.to_string().contains("retry when it is in sync"), "{refusal}");
+}

@@ -170,6 +170,8 @@ pub(super) struct World {
     pub(super) lost: BTreeMap<u32, Vec<types::LostBlocks>>,
     /// Whether the block device outlives its engines (R14).
     pub(super) resumed: bool,
+    /// The slots of [`Output::Unreplicated`] that are in use, if they outlive the engine.
+    pub(super) unreplicated: Option<BTreeMap<usize, core::ops::Range<u64>>>,
     /// The snapshots that Raft has accepted, with their contents.
     pub(super) committed: Vec<(SnapshotId, SnapshotData)>,
     /// The number of differing blocks that scrubs have reported.
@@ -212,6 +214,7 @@ impl World {
             lost: BTreeMap::new(),
             may_lose_blocks: false,
             resumed: false,
+            unreplicated: None,
             committed: Vec::new(),
             differing: 0,
             scrub: Duration::from_secs(7 * 86_400),
@@ -249,6 +252,7 @@ impl World {
             process: Process { node: NodeId(node as u64), ..Process::default() },
             snapshots_only: false,
             resumed: self.resumed,
+            unreplicated: self.unreplicated.as_ref().map(|log| log.values().cloned().collect()),
             timeouts: Timeouts { io: IO_TIMEOUT, ..Timeouts::DEFAULT },
             isr_version: self.raft.version,
             members: (0..self.replicas.len()).map(member).collect(),
@@ -383,6 +387,11 @@ impl World {
             Output::Reverted { result, .. } => self.slots[slot].reverted.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
             Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),
+            Output::Unreplicated { slot, bytes } => match &mut self.unreplicated {
+                Some(log) if bytes.is_empty() => assert!(log.remove(&slot).is_some()),
+                Some(log) => assert_eq!(log.insert(slot, bytes), None),
+                None => {}
+            },
             Output::Paused => {}
             Output::Failed { reason } => self.slots[slot].failed = Some(reason),
             Output::Stopped { clean } => self.slots[slot].stopped = Some(clean),

@@ -122,6 +122,64 @@ fn resumed_device_gets_the_write_from_the_local_replica() {
     world.assert_identical();
 }
 
+/// The daemon has crashed with an unreplicated write to block 3. The crash has hidden that block 0, which
+/// was flushed, has rotted on the local replica. Returns the right values of both.
+fn crashed_with_bit_rot() -> (World, usize, [u64; 2]) {
+    let (mut world, slot) = writing_back();
+    world.unreplicated = Some(Default::default());
+    world.write(slot, 0, 1, true);
+    world.run(1000 * MS);
+    world.silence(1, 1000 * MS);
+    assert_eq!(world.timed_write(slot, 3), 0);
+    let values = [0, 3].map(|block| world.replicas[0].value(block));
+    world.replicas[0].forgets_checksums = true;
+    world.replicas[0].rot(0);
+    world.crash(slot);
+    world.kill(0, false);
+    world.revive(0);
+    (world, slot, values)
+}
+
+#[test]
+fn resumed_device_gets_only_the_unreplicated_writes_from_a_replica_without_checksums() {
+    let (mut world, slot, values) = crashed_with_bit_rot();
+    world.resume(slot);
+    assert_eq!([0, 3].map(|block| world.replicas[0].value(block)), values);
+    assert_eq!(world.isr(), [0, 1]);
+    world.assert_identical();
+}
+
+#[test]
+fn resumed_device_keeps_an_unreplicated_write_that_the_other_replica_cannot_take() {
+    for is_full in [true, false] {
+        let (mut world, slot, _) = crashed_with_bit_rot();
+        if is_full {
+            world.replicas[1].full = true;
+        } else {
+            world.replicas[1].extra =
+                |request| if request.is_change() { 2500 * MS } else { Duration::ZERO };
+        }
+        let next = world.resume(slot);
+        let read = world.read(next, 3);
+        world.round_trips(read);
+    }
+}
+
+#[test]
+fn device_is_resumed_without_the_local_replica_if_its_log_shows_no_unreplicated_write() {
+    for is_replicated in [false, true] {
+        let (mut world, slot) = writing_back();
+        world.unreplicated = Some(Default::default());
+        assert_eq!(world.timed_write(slot, 3), 0);
+        if is_replicated {
+            world.run(2 * ROUND_TRIP);
+        }
+        world.kill(0, true);
+        let next = world.resume(slot);
+        assert_eq!(world.slots[next].failed.is_none(), is_replicated);
+    }
+}
+
 #[test]
 fn device_is_resumed_without_the_local_replica_only_after_a_clean_stop() {
     for stopped in [false, true] {

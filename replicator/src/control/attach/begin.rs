@@ -10,6 +10,7 @@ use crate::control::node::Node;
 use crate::control::propose::ISR_CHANGE;
 use crate::control::status::{CommandError, data_status};
 use client::api::{self, EventKind};
+use core::ops::Range;
 use core::time::Duration;
 use encryption::DataKey;
 use engine::IsrView;
@@ -125,21 +126,21 @@ pub(super) enum Purpose {
     NewDevice,
     /// For an engine without a device: a snapshot, revert or offline rebuild.
     Internal,
-    /// For an inherited device that one of these engines served. Granted only if no other engine
+    /// For an inherited device that one of `engines` served. Granted only if no other engine
     /// has had the volume since (R14).
-    Resume(BTreeSet<EngineInstance>),
+    Resume { engines: BTreeSet<EngineInstance>, unreplicated: Option<Vec<Range<u64>>> },
 }
 
 impl Purpose {
     const fn resumes(&self) -> bool {
-        matches!(self, Self::Resume(_))
+        matches!(self, Self::Resume { .. })
     }
 
     fn wait_timeout(&self) -> Duration {
         match self {
             Self::NewDevice => FENCE_WAIT,
             Self::Internal => INTERNAL_WAIT,
-            Self::Resume(_) => RESUME_WAIT,
+            Self::Resume { .. } => RESUME_WAIT,
         }
     }
 
@@ -159,9 +160,9 @@ impl Purpose {
         match self {
             // A missing volume may just not be applied here yet, so the leader decides.
             Self::NewDevice | Self::Internal => true,
-            Self::Resume(former) => record
+            Self::Resume { engines, .. } => record
                 .and_then(|record| record.attachment.instance())
-                .is_some_and(|instance| former.contains(&instance)),
+                .is_some_and(|instance| engines.contains(&instance)),
         }
     }
 }
@@ -288,6 +289,10 @@ pub(super) async fn activate(
         process: node.process,
         snapshots_only: record.is_deleted(),
         resumed: purpose.resumes(),
+        unreplicated: match purpose {
+            Purpose::Resume { unreplicated, .. } => unreplicated.clone(),
+            Purpose::NewDevice | Purpose::Internal => None,
+        },
         timeouts: node.config.timeouts,
         isr_version: record.isr_version,
         members: members(&state, record, node.config.node),

@@ -37,7 +37,10 @@ pub(in crate::control) async fn resume(node: Arc<Node>, resumption: Resumption) 
     let Resumption { inherited, operation: _operation } = resumption;
     let volume = inherited.volume;
     let begun = hostio::clock::boottime();
-    let former = Purpose::Resume(inherited.note.engines.clone());
+    let former = Purpose::Resume {
+        engines: inherited.note.engines.clone(),
+        unreplicated: inherited.unreplicated(),
+    };
     let path = inherited.note.device.clone();
     let instance = EngineInstance(Uuid::new_v4());
     let mut device = Device::inherited(node.host(), inherited, instance);

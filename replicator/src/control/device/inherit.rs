@@ -1,10 +1,13 @@
 //! At startup, takes over the previous daemon's preserved devices and removes its other leftovers.
 
 use super::fd_store::FdStoreLink;
-use super::key_store;
+use super::memory::{Memory, read_key};
 use super::note::{Inherited, Kept, Note};
 use super::served::backing_file;
 use crate::config::Config;
+use data::WriteBackLog;
+use std::io;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 /// Returns the devices that the previous daemon preserved, and removes all its other loop, NBD and
@@ -13,10 +16,10 @@ pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Ve
     let data_dir = &config.data_dir;
     let mut inherited = Vec::new();
     let mut ublks = super::ublk::find(config);
-    let mut keys = Vec::new();
+    let mut memories = Vec::new();
     for (device, fuse) in fd_store.inherit() {
-        if let Some(volume) = key_store::volume_of(&device) {
-            keys.push((volume, key_store::read(fuse)));
+        if let Some((memory, volume)) = Memory::of(&device) {
+            memories.push((memory, volume, fuse));
             continue;
         }
         let parsed =
@@ -33,18 +36,13 @@ pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Ve
             continue;
         };
         let Some(label) = note.ublk else {
-            inherited.push(Inherited { volume, note, kept: Kept::Fuse(fuse), key: None });
+            inherited.push(Inherited::new(volume, note, Kept::Fuse(fuse)));
             continue;
         };
         // A note without engines marks a failed device (R4).
         match ublks.iter().position(|device| device.label().0 == label) {
             Some(at) if !note.engines.is_empty() => {
-                inherited.push(Inherited {
-                    volume,
-                    note,
-                    kept: Kept::Ublk(ublks.swap_remove(at)),
-                    key: None,
-                });
+                inherited.push(Inherited::new(volume, note, Kept::Ublk(ublks.swap_remove(at))));
             }
             _ => fd_store.forget(volume),
         }
@@ -67,13 +65,13 @@ pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Ve
             remove(&mount, &backing_file(config, volume));
         }
     }
-    inherited.extend(super::kernel_nbd::inherit(config).into_iter().map(
-        |(volume, note, device)| Inherited { volume, note, kept: Kept::Nbd(device), key: None },
-    ));
-    for (volume, key) in keys {
-        match (inherited.iter_mut().find(|device| device.volume == volume), key) {
-            (Some(device), Ok(key)) => device.key = Some(key),
-            _ => fd_store.forget(key_store::name(volume)),
+    for (volume, note, device) in super::kernel_nbd::inherit(config) {
+        inherited.push(Inherited::new(volume, note, Kept::Nbd(device)));
+    }
+    for (memory, volume, fd) in memories {
+        let device = inherited.iter_mut().find(|device| device.volume == volume);
+        if device.is_none_or(|device| add_memory(device, memory, fd).is_err()) {
+            fd_store.forget(memory.name(volume));
         }
     }
     for socket in entries(&data_dir.join("nbd")) {
@@ -82,6 +80,14 @@ pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Ve
         }
     }
     inherited
+}
+
+fn add_memory(device: &mut Inherited, memory: Memory, fd: OwnedFd) -> io::Result<()> {
+    match memory {
+        Memory::Key => device.key = Some(read_key(fd)?),
+        Memory::WriteBackLog => device.write_back_log = Some(WriteBackLog::open(fd)?),
+    }
+    Ok(())
 }
 
 fn remove(mount: &Path, backing: &Path) {

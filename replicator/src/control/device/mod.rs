@@ -10,7 +10,7 @@ mod fd_store;
 mod host;
 mod inherit;
 mod kernel_nbd;
-mod key_store;
+mod memory;
 mod note;
 mod served;
 mod ublk;

@@ -1,11 +1,13 @@
 //! The note that a daemon leaves for the next one about each kernel device (R14).
 
+use data::WriteBackLog;
 use encryption::DataKey;
 use hostio::nbd::NbdDevice;
 use hostio::ublk::UblkDevice;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use types::{EngineInstance, VolumeId};
@@ -45,6 +47,20 @@ pub(in crate::control) struct Inherited {
     pub(super) kept: Kept,
     /// Set if the volume is encrypted and the fd store survived.
     pub(super) key: Option<DataKey>,
+    pub(super) write_back_log: Option<WriteBackLog>,
+}
+
+impl Inherited {
+    pub(super) const fn new(volume: VolumeId, note: Note, kept: Kept) -> Self {
+        Self { volume, note, kept, key: None, write_back_log: None }
+    }
+
+    /// See [`engine::EngineConfig::unreplicated`].
+    pub(in crate::control) fn unreplicated(&self) -> Option<Vec<Range<u64>>> {
+        // The fd store may have missed the removal of an earlier device's log.
+        let log = self.write_back_log.as_ref()?;
+        self.note.engines.contains(&log.engine()).then(|| log.ranges())
+    }
 }
 
 /// The part of a device that survived the restart.

@@ -8,12 +8,13 @@
 use super::blocking::{KERNEL_TIMEOUT, blocking, kernel, log};
 use super::host::Host;
 use super::kernel_nbd::KernelNbd;
-use super::key_store;
+use super::memory::{Memory, deposit_key};
 use super::note::{Inherited, Kept, Note};
 use super::ublk::Ublk;
 use crate::config::Config;
 use crate::control::status::data_status;
 use client::api::EventKind;
+use data::WriteBackLog;
 use encryption::DataKey;
 use frontend::select::Kind;
 use hostio::HostError;
@@ -63,6 +64,8 @@ pub(in crate::control) struct Device {
     engines: BTreeSet<EngineInstance>,
     /// Set if the volume is encrypted.
     key: Option<DataKey>,
+    /// Set for a kernel device.
+    write_back_log: Option<WriteBackLog>,
     /// The volume's I/O limits are suspended.
     pub(in crate::control) limits_lifted: bool,
 }
@@ -94,7 +97,7 @@ impl Device {
     ) -> Result<Self, Status> {
         let mut device = Self { key, ..Self::new(host, volume, frontend) };
         device.engines.insert(instance);
-        match device.serve(host).await {
+        match device.serve(host, instance).await {
             Ok(()) => Ok(device),
             Err(status) => {
                 device.remove(host, true).await;
@@ -122,6 +125,7 @@ impl Device {
             ublk: None,
             engines: BTreeSet::new(),
             key: None,
+            write_back_log: None,
             limits_lifted: false,
         }
     }
@@ -148,8 +152,27 @@ impl Device {
             .map_err(|error| data_status("FUSE front-end", &error))
     }
 
-    async fn serve(&mut self, host: Host<'_>) -> Result<(), Status> {
+    /// Has the engine list its unreplicated writes. This must precede the first write, and reuses an
+    /// inherited log, so that the fd store never has an outdated one.
+    async fn log_write_back(
+        &mut self,
+        host: Host<'_>,
+        engine: EngineInstance,
+    ) -> Result<(), Status> {
+        let log = match &self.write_back_log {
+            Some(log) => log.clone(),
+            None => self.write_back_log.insert(WriteBackLog::create()?).clone(),
+        };
+        log.reset(engine);
+        let logging = host.data.log_write_back(self.volume, log).await;
+        logging.map_err(|error| data_status("starting the write-back log", &error))
+    }
+
+    async fn serve(&mut self, host: Host<'_>, instance: EngineInstance) -> Result<(), Status> {
         let volume = self.volume;
+        if self.frontend != Frontend::Nbd {
+            self.log_write_back(host, instance).await?;
+        }
         self.serve_nbd(host).await?;
         match self.frontend {
             Frontend::Nbd => return Ok(()),
@@ -204,7 +227,7 @@ impl Device {
         inherited: Inherited,
         instance: EngineInstance,
     ) -> Self {
-        let Inherited { volume, note, kept, key } = inherited;
+        let Inherited { volume, note, kept, key, write_back_log } = inherited;
         let mut device = match kept {
             Kept::Fuse(fuse) => {
                 let device = Self::new(host, volume, Frontend::Kernel(Kind::FuseLoop));
@@ -222,6 +245,7 @@ impl Device {
         };
         device.engines = note.engines;
         device.key = key;
+        device.write_back_log = write_back_log;
         device.limits_lifted = note.limits_lifted;
         device.engines.insert(instance);
         device
@@ -235,6 +259,7 @@ impl Device {
         path: PathBuf,
         instance: EngineInstance,
     ) -> Result<(), Status> {
+        self.log_write_back(host, instance).await?;
         self.serve_nbd(host).await?;
         if let Some(nbd) = &mut self.nbd {
             nbd.resume(host, self.volume).await?;
@@ -314,13 +339,20 @@ impl Device {
             blocking("hand the device to the fd store", move || fd_store.keep(&device, &fd)).await
         };
         let key_kept = match (&self.key, self.path()) {
-            (Some(key), Some(_)) => key_store::deposit(host, self.volume, key.clone()).await,
+            (Some(key), Some(_)) => deposit_key(host, self.volume, key).await,
             _ => Ok(()),
         };
         if let Err(status) = kept.await.and(key_kept) {
             let message = format!("the device will not survive a restart: {}", status.message());
             tracing::warn!(volume = %self.volume, "{message}");
             host.events.local(EventKind::DeviceNotPreserved, Some(self.volume), None, &message);
+        } else if let Some(write_back_log) = self.write_back_log.clone() {
+            // Without the log, the next daemon resumes from the local replica.
+            let deposited = Memory::WriteBackLog.deposit(host, self.volume, write_back_log).await;
+            if let Err(status) = deposited {
+                let error = status.message();
+                tracing::warn!(volume = %self.volume, error, "cannot preserve the write-back log");
+            }
         }
     }
 
@@ -340,7 +372,7 @@ impl Device {
 
     /// Whether the device outlives this process.
     pub(in crate::control) async fn is_kept(&self, host: Host<'_>) -> bool {
-        if self.key.is_some() && !key_store::is_deposited(host, self.volume).await {
+        if self.key.is_some() && !Memory::Key.is_deposited(host, self.volume).await {
             return false;
         }
         if let Some(nbd) = &self.nbd {
@@ -369,7 +401,7 @@ impl Device {
     /// starts.
     pub(in crate::control) async fn disown(&self, host: Host<'_>) {
         if self.key.is_some() {
-            key_store::withdraw(host, self.volume).await;
+            Memory::Key.withdraw(host, self.volume).await;
         }
         if let Some(nbd) = &self.nbd {
             nbd.disown();
@@ -384,6 +416,9 @@ impl Device {
             }
         } else if self.frontend == Frontend::Kernel(Kind::FuseLoop) {
             self.forget(host).await;
+        }
+        if self.write_back_log.is_some() {
+            Memory::WriteBackLog.withdraw(host, self.volume).await;
         }
     }
 

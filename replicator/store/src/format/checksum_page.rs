@@ -1,5 +1,5 @@
 //! A page of the checksum table: a header, followed by one 32-bit word per block for a run of
-//! physical extents.
+//! physical extents. The spare words after those list [known damage](super::known_damage).
 //!
 //! A word is the block's CRC32C, or one of the three reserved values below. The words of free
 //! extents and of holes mean nothing. Each page is stored twice, in adjacent blocks. The table is

@@ -10,6 +10,7 @@ pub(crate) mod checksum_page;
 pub(crate) mod crcs;
 mod fields;
 pub(crate) mod geometry;
+pub(crate) mod known_damage;
 pub(crate) mod label;
 pub(crate) mod layout;
 pub(crate) mod log_block;

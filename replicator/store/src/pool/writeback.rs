@@ -32,6 +32,8 @@ pub(super) enum Job {
     Merges,
     /// The changes take too much memory.
     Memory,
+    /// A crash must not hide the damage that has been found.
+    Damage,
     /// The pool is about to be shut down.
     All(Waiter),
 }
@@ -73,7 +75,9 @@ impl Writeback {
     /// Returns whether there is memory for the checksums of a write. If not, wakes `op` later.
     pub(super) fn poll_memory(&mut self, checksums: &ChecksumTable, op: Key) -> bool {
         let admitted = !checksums.is_full() && self.throttled.is_empty();
-        self.throttled.extend((!admitted).then_some(op));
+        if !admitted {
+            self.throttled.push(op);
+        }
         admitted
     }
 
@@ -136,6 +140,9 @@ impl Writeback {
         if checksums.is_filling() && self.jobs.iter().all(|(job, _)| *job != Job::Memory) {
             self.jobs.push_back((Job::Memory, self.sweep));
         }
+        if checksums.has_new_damage() && self.jobs.iter().all(|(job, _)| *job != Job::Damage) {
+            self.enqueue(Job::Damage);
+        }
         loop {
             let (job, from) = self.jobs.pop_front()?;
             let (scope, waiter, needs_sync) = match job {
@@ -149,6 +156,7 @@ impl Writeback {
                 }
                 Job::Merges => (Scope::Of(Owner::Merges), Some(Waiter::Merges), true),
                 Job::Memory => (Scope::Changed, None, false),
+                Job::Damage => (Scope::Of(Owner::Damage), None, false),
                 Job::All(waiter) => (Scope::All, Some(waiter), true),
             };
             let (pages, next) = checksums.begin_batch(scope, from);

@@ -100,7 +100,7 @@ pub(super) fn read_ended(
     let index = op.replica();
     let OpKind::Check(check) = op.kind_mut() else { return };
     check.blocks[within as usize / BLOCK as usize..][..found.len()].copy_from_slice(found);
-    let (scope, instance) = (check.scope, check.instance);
+    let Check { scope, instance, .. } = *check;
 
     let replica = pool.state().replica(index);
     let version = replica.and_then(|replica| replica.version(scope.snapshot));
@@ -136,7 +136,8 @@ fn try_finish(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<
     let Some(op) = sessions.op_mut(key).filter(|op| op.io() == 0) else { return };
     let index = op.replica();
     let OpKind::Check(Check { scope, blocks, .. }) = op.kind_mut() else { return };
-    let (scope, blocks) = (*scope, std::mem::take(blocks));
+    let scope = *scope;
+    let blocks = std::mem::take(blocks);
 
     // An engine checks the head last, so the blocks that it shares with the base are verified by now.
     let size = pool.state().replica(index).map_or(0, |replica| replica.attrs().size);

@@ -209,6 +209,47 @@ fn after_a_crash_only_a_comparison_makes_a_checksum_trusted() {
 }
 
 #[test]
+fn damage_that_was_found_stays_known_through_crashes_until_its_block_is_written() {
+    for seed in 0..10 {
+        let (mut node, session) = written();
+        corrupt(&mut node, None, 0);
+        corrupt(&mut node, None, 1);
+        assert_eq!(check(&mut node, session, request(None, None, false)), "DDvv");
+        corrupt(&mut node, None, 2);
+        assert!(is_unreadable(&mut node, session, 2));
+        assert_eq!(node.write(session, BLOCK, filled(BLOCK, 2), 1), Reply::Done);
+        assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+
+        // Closing an era stores the region's checksums as unknown.
+        let mut node = node.crash(&mut Rng::new(seed), 2);
+        let (session, _) = node.attach(1, 2, Role::Engine);
+        assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
+        let mut node = node.crash(&mut Rng::new(seed), 3);
+        let (session, _) = node.attach(1, 3, Role::Engine);
+        assert!(is_unreadable(&mut node, session, 0));
+        assert_eq!(check(&mut node, session, request(None, None, true)), "DvDv");
+        assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 2));
+
+        // The checksum has survived, so a replica that returns can still repair the block.
+        assert_ne!(node.ask(session, repair(None, 2, 9)), Reply::Done);
+        assert_eq!(node.ask(session, repair(None, 2, 1)), Reply::Done);
+        assert_eq!(check(&mut node, session, request(None, None, false)), "Dvvv");
+    }
+}
+
+#[test]
+fn reading_damaged_blocks_again_writes_nothing_even_if_their_list_is_full() {
+    let (mut node, session) = written();
+    for block in 0..MIB / BLOCK {
+        corrupt(&mut node, None, block);
+    }
+    assert_eq!(check(&mut node, session, request(None, None, false)), "DDDD");
+    let syncs = node.store.stats().syncs;
+    assert_eq!(check(&mut node, session, request(None, None, false)), "DDDD");
+    assert_eq!(node.store.stats().syncs, syncs);
+}
+
+#[test]
 fn after_a_shutdown_nothing_is_unverified_even_if_the_power_is_cut() {
     for seed in 0..20 {
         let (mut node, session) = written();

@@ -234,8 +234,7 @@ impl RegionCopy {
 
     fn salvage(&mut self, core: &mut Core, reports: &[(usize, Vec<Block>)]) {
         let Region { target, offset, len, .. } = self.region;
-        let lags =
-            core.config().resumed && core.member(target).info.is_some_and(|info| info.write_back);
+        let lags = core.lagging_at_resume().has(target);
         // A third member may have been reconciled with the source's block before that was damaged.
         let is_only_target = core.which(|member| member.spec.in_isr).len() == 2;
         let is_target_valid = core.is_attaching() && is_only_target && !lags;

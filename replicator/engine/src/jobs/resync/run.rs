@@ -19,6 +19,9 @@
 //! that this engine took, only regions written after that snapshot can differ. A large volume is
 //! therefore compared only once, however often snapshots are taken during the resync. That includes a
 //! snapshot that interrupts the head, even one that fails: the regions that were copied are not compared again.
+//!
+//! A *round* transfers the snapshots that existed when it began. If a resync needs more than [`MAX_ROUNDS`],
+//! it is being outrun, and no further snapshot is taken until it has ended (R27).
 
 use super::copy::Region;
 use super::dirty::{Dirty, Side};
@@ -31,6 +34,9 @@ use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{EraStamp, REGION, SnapshotId};
 use wire::{Reply, Request, StoredSnapshot};
+
+/// If the resync is twice as fast as the writes, a sixteenth of its work is left after these rounds.
+const MAX_ROUNDS: u32 = 4;
 
 /// The most recent snapshots that this engine took, each with a stamp that is lower than that of
 /// every later write.
@@ -47,6 +53,10 @@ pub(super) struct Run {
     baseline: Baseline,
     /// The dirty bitmaps of the head; empty while a snapshot is being transferred.
     dirty: Dirty,
+    /// The number of rounds that have begun.
+    rounds: u32,
+    /// The snapshots that the source had when the current round began.
+    round: BTreeSet<SnapshotId>,
 }
 
 enum Stage {
@@ -105,8 +115,17 @@ pub(super) enum Work {
 
 impl Run {
     pub fn new(number: u64, target: usize, source: usize) -> Self {
-        let (stage, baseline) = (Stage::Waiting, Baseline::default());
-        Self { number, target, source, stage, missing: None, baseline, dirty: Dirty::default() }
+        Self {
+            number,
+            target,
+            source,
+            stage: Stage::Waiting,
+            missing: None,
+            baseline: Baseline::default(),
+            dirty: Dirty::default(),
+            rounds: 0,
+            round: BTreeSet::new(),
+        }
     }
 
     pub fn source(&self) -> usize {
@@ -131,6 +150,7 @@ impl Run {
     /// Starts the resync of a target outside the ISR.
     pub fn start(&mut self, core: &mut Core) {
         core.set_syncing(self.target, Lacks::Snapshots);
+        core.set_outrun(self.target, false);
         self.stage = Stage::Marking;
         let mark = core.isr_mark();
         self.send_to(core, self.target, ResyncStep::MarkIsr, mark);
@@ -342,7 +362,12 @@ impl Run {
         }
         let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
         self.missing = what_to_copy::snapshot(of_source, of_target);
-        if self.missing.is_some() {
+        if let Some(missing) = self.missing {
+            if !self.round.contains(&missing.snapshot) {
+                self.round = of_source.iter().map(|held| held.snapshot).collect();
+                self.rounds += 1;
+                core.set_outrun(self.target, self.rounds > MAX_ROUNDS);
+            }
             self.list(core);
             return Next::Wait;
         }

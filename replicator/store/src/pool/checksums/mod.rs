@@ -12,7 +12,8 @@
 //! A clean shutdown writes all pages, and nothing is distrusted after it.
 //!
 //! An unknown checksum is learned only when the block is written, or when an engine compares it with the
-//! other replicas (docs/decisions/0092-unverified-blocks.md).
+//! other replicas (docs/decisions/0092-unverified-blocks.md). A block that was found damaged before the
+//! crash keeps its checksum (docs/decisions/0094-damage-and-crashes.md).
 
 mod page;
 
@@ -28,6 +29,7 @@ use super::io::{InFlight, Io, PageRead, Ticket};
 use crate::api::Output;
 use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING, known};
 use crate::format::crcs::BlockCrcs;
+use crate::format::known_damage::KnownDamage;
 use crate::format::layout::{Layout, ReplicaIndex};
 use crate::format::lost::{MarkerSecret, is_lost};
 use crate::format::superblock::{Shutdown, Superblock};
@@ -45,6 +47,15 @@ pub(super) struct Verification {
     pub(super) inconclusive: bool,
     /// Pool offset and CRC of each block whose checksum can be learned.
     pub(super) unknown: Vec<(u64, u32)>,
+}
+
+/// A block whose content contradicts its word.
+#[derive(Clone, Copy, Debug)]
+struct Mismatch {
+    /// In the pool.
+    offset: u64,
+    word: u32,
+    crc: u32,
 }
 
 /// The pages that a write-back covers.
@@ -313,6 +324,43 @@ impl ChecksumTable {
     }
 }
 
+/// Known damage.
+impl ChecksumTable {
+    fn first_spare(&self) -> usize {
+        self.layout.page_extents as usize * self.layout.extent_blocks()
+    }
+
+    /// The word that applies to the block at a pool offset, if its content has this CRC and its own word
+    /// is unknown.
+    fn recall(&self, offset: u64, crc: u32) -> u32 {
+        let listed = self.layout.words((offset, BLOCK)).find_map(|(number, words)| {
+            let mut all = self.pages[&number].damage(self.first_spare());
+            all.find(|damage| damage.index == words.start && damage.found == crc)
+        });
+        listed.map_or(UNKNOWN, |damage| damage.expected)
+    }
+
+    fn remember(&mut self, mismatches: &[Mismatch]) {
+        let first_spare = self.first_spare();
+        for &Mismatch { offset, word, crc } in mismatches {
+            for (number, words) in self.layout.words((offset, BLOCK)) {
+                let damage = KnownDamage { index: words.start, expected: word, found: crc };
+                let is_first = self.update(number, |page| {
+                    page.add_damage(damage, first_spare) && page.add_owner(Owner::Damage)
+                });
+                if is_first {
+                    self.modified.entry(Owner::Damage).or_default().insert(number);
+                }
+            }
+        }
+    }
+
+    /// Whether damage was found that no write-back has covered yet.
+    pub(super) fn has_new_damage(&self) -> bool {
+        self.modified.contains_key(&Owner::Damage)
+    }
+}
+
 /// Reads of data.
 impl ChecksumTable {
     /// Loads the words of a span, and keeps them in memory until [`Self::read_ended`].
@@ -357,53 +405,63 @@ impl ChecksumTable {
 
     /// Verifies `data`, with checksums `crcs`, which was read from pool offset `offset`.
     pub(super) fn verify(
-        &self,
+        &mut self,
         ticket: Ticket,
         offset: u64,
         data: &[u8],
         crcs: &BlockCrcs,
     ) -> Verification {
         let mut result = Verification::default();
+        let mut mismatches = Vec::new();
         let blocks = data.chunks_exact(BLOCK as usize).zip(crcs.at(offset));
         for ((block, (at, crc)), (word, overwritten)) in
             blocks.zip(self.words((offset, crcs.bytes()), Some(ticket)))
         {
+            let word = if word == UNKNOWN { self.recall(at, crc) } else { word };
             let raced = word == WRITING || overwritten && word != known(crc);
             result.inconclusive |= raced;
             let verifiable = !raced && word != UNKNOWN && !planted(Bug::SkipChecksums);
             let wrong = if verifiable { word != crc } else { is_lost(block, self.secret, at) };
             if wrong {
                 result.corrupt.get_or_insert((at - offset) as usize);
+                if verifiable {
+                    mismatches.push(Mismatch { offset: at, word, crc });
+                }
             } else if word == UNKNOWN && !raced {
                 result.unknown.push((at, crc));
             }
         }
+        self.remember(&mismatches);
         result
     }
 
     /// The state of each block of a span. `data` is `None` if the read has failed.
     pub(super) fn inspect(
-        &self,
+        &mut self,
         ticket: Ticket,
         span: (u64, u64),
         data: Option<&[u8]>,
         key: EngineInstance,
     ) -> Vec<Block> {
+        let damaged = |word: u32| Block::Damaged { expected: (word > WRITING).then_some(word) };
         let mut blocks = Vec::new();
+        let mut mismatches = Vec::new();
         for (nth, (word, overwritten)) in self.words(span, Some(ticket)).enumerate() {
-            let damaged = Block::Damaged { expected: Some(word).filter(|word| *word > WRITING) };
             let Some(data) = data else {
-                blocks.push(damaged);
+                blocks.push(damaged(word));
                 continue;
             };
             let bytes = &data[nth * BLOCK as usize..][..BLOCK as usize];
+            let offset = span.0 + nth as u64 * BLOCK;
             let crc = crc32c(bytes);
+            let word = if word == UNKNOWN { self.recall(offset, crc) } else { word };
             let hash =
                 if is_zeros(bytes) { Digest::ZEROS.hash } else { content_hash(key, bytes) as u64 };
             let is_verifiable = !overwritten && !matches!(word, UNKNOWN | WRITING);
             blocks.push(if is_verifiable && word != crc {
-                damaged
-            } else if !is_verifiable && is_lost(bytes, self.secret, span.0 + nth as u64 * BLOCK) {
+                mismatches.push(Mismatch { offset, word, crc });
+                damaged(word)
+            } else if !is_verifiable && is_lost(bytes, self.secret, offset) {
                 Block::Lost
             } else if word == known(crc) {
                 // That includes a block whose CRC is a reserved value, of which no more can be learned.
@@ -412,6 +470,7 @@ impl ChecksumTable {
                 Block::Unverified(Digest { crc, hash })
             });
         }
+        self.remember(&mismatches);
         blocks
     }
 
@@ -473,8 +532,9 @@ impl ChecksumTable {
     /// and the pool offsets of A and B in the order in which they must be written.
     pub(super) fn next_version(&mut self, number: u32) -> Option<(Buf, [u64; 2])> {
         let (pool, sequence) = (self.pool, self.sequence);
+        let first_spare = self.first_spare();
         let ((block, first), owners) = self.update(number, |page| {
-            let (stored, owners) = page.apply_changes()?;
+            let (stored, owners) = page.apply_changes(first_spare)?;
             Some((stored.next_version(pool, number, sequence), owners))
         })?;
         owners.into_iter().for_each(|owner| self.unlist(owner, number));

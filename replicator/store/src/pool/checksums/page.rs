@@ -5,6 +5,7 @@ use std::ops::Range;
 use smallvec::SmallVec;
 
 use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING};
+use crate::format::known_damage::{self, KnownDamage};
 use crate::format::layout::ReplicaIndex;
 use crate::pool::io::Ticket;
 
@@ -16,6 +17,8 @@ pub(super) const OVERHEAD: usize = 2 * size_of::<CachedPage>();
 pub(in crate::pool) enum Owner {
     Replica(ReplicaIndex),
     Merges,
+    /// Newly found damage, which is written back at once.
+    Damage,
 }
 
 /// A read of data that has not been verified yet.
@@ -32,6 +35,8 @@ pub(super) struct CachedPage {
     stored: Option<Box<ChecksumPage>>,
     /// Indices and values of words, ascending. They take precedence over `stored`.
     changes: Vec<(u16, u32)>,
+    /// Damage that `stored` does not list yet. Each of these blocks is in `changes` too.
+    new_damage: Vec<KnownDamage>,
     owners: SmallVec<[Owner; 2]>,
     readers: Vec<Reader>,
     loading: bool,
@@ -64,13 +69,16 @@ impl CachedPage {
 
     /// Sets `words` to the next values of `value`.
     pub(super) fn set(&mut self, words: Range<u16>, mut value: impl FnMut() -> u32) {
+        self.new_damage.retain(|damage| !words.contains(&damage.index));
         self.changes.splice(self.changed(&words), words.map(|at| (at, value())));
     }
 
     /// Returns whether `owner` had no changes in this page.
     pub(super) fn add_owner(&mut self, owner: Owner) -> bool {
         let new = !self.owners.contains(&owner);
-        self.owners.extend(new.then_some(owner));
+        if new {
+            self.owners.push(owner);
+        }
         new
     }
 
@@ -87,14 +95,47 @@ impl CachedPage {
     }
 
     /// Moves the changes into the stored version, if it is loaded. Returns it, and their owners.
-    pub(super) fn apply_changes(&mut self) -> Option<(&mut ChecksumPage, SmallVec<[Owner; 2]>)> {
+    pub(super) fn apply_changes(
+        &mut self,
+        first_spare: usize,
+    ) -> Option<(&mut ChecksumPage, SmallVec<[Owner; 2]>)> {
+        let damage: Vec<KnownDamage> = self.damage(first_spare).collect();
         let stored = self.stored.as_mut()?;
+        known_damage::encode(&damage, &mut stored.words[first_spare..]);
+        self.new_damage = Vec::new();
         self.changes.retain(|&(at, word)| {
             stored.words[usize::from(at)] = if word == WRITING { UNKNOWN } else { word };
             word == WRITING
         });
         self.changes.shrink_to_fit();
         Some((stored, std::mem::take(&mut self.owners)))
+    }
+}
+
+/// Known damage. `first_spare` is the number of words that belong to blocks.
+impl CachedPage {
+    /// The damaged blocks that have been neither overwritten nor repaired.
+    pub(super) fn damage(&self, first_spare: usize) -> impl Iterator<Item = KnownDamage> {
+        let spare = self.stored.as_ref().map_or(&[][..], |stored| &stored.words[first_spare..]);
+        let unchanged = known_damage::decode(spare).filter(|damage| {
+            self.changes.binary_search_by_key(&damage.index, |change| change.0).is_err()
+        });
+        unchanged.chain(self.new_damage.iter().copied())
+    }
+
+    /// Lists `damage`, and restores its block's checksum if a crash has made that unknown. Returns whether
+    /// the page has changed.
+    pub(super) fn add_damage(&mut self, damage: KnownDamage, first_spare: usize) -> bool {
+        let is_listed = self.damage(first_spare).any(|listed| listed.index == damage.index);
+        let is_full = self.stored.as_ref().is_some_and(|stored| {
+            self.damage(first_spare).count() >= known_damage::capacity(&stored.words[first_spare..])
+        });
+        if (is_listed || is_full) && self.get(damage.index) == Some(damage.expected) {
+            return false;
+        }
+        self.set(damage.index..damage.index + 1, || damage.expected);
+        self.new_damage.push(damage);
+        true
     }
 }
 

@@ -3,8 +3,10 @@
 
 use e2e::{Stamped, Stamper, TIMEOUT, TestLab, differing_blocks, eventually, in_sync, lab, volume};
 use lab::daemons::{FD_STORE, REPLICATOR};
+use lab::soak::{Fault, FaultKind, Rot, Victim, When};
 use nix::sys::signal::Signal;
 use std::io::{Read as _, Write as _};
+use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tonic::Code;
@@ -85,12 +87,34 @@ async fn a_device_outlives_kill_and_upgrade_of_its_daemon_under_load() {
         let different = differing_blocks(&lab, 1, &first, &id, 2).await.unwrap();
         assert_eq!(different, 0, "round {round}");
     }
+    crash_does_not_hide_bit_rot(&lab, &id, &device).await;
     let first = lab.local_client(1).unwrap();
     first.detach_volume(&id).await.unwrap();
     // Without devices, a restart does not need the fd store.
     lab.signal(1, REPLICATOR, Signal::SIGTERM, EXIT_TIMEOUT).unwrap();
     restarted(&lab).await;
     assert!(!serves(&device, &id), "the device is gone");
+}
+
+/// The crash takes the checksum of a block that has rotted on the device's own node.
+async fn crash_does_not_hide_bit_rot(lab: &TestLab, id: &str, device: &Path) {
+    const BYTE: u8 = 0x6b;
+    let offset = SIZE - 4096;
+    let mut options = std::fs::File::options();
+    let file = options.read(true).write(true).custom_flags(nix::libc::O_DIRECT).open(device).unwrap();
+    let mut block = types::BufMut::copy_of(&[BYTE; 4096]);
+    // Only an overwrite leaves no trace in the journal.
+    for _ in 0..2 {
+        file.write_all_at(block.as_slice(), offset).unwrap();
+        file.sync_all().unwrap();
+    }
+    let rot = Fault { victim: Victim::Pod, kind: FaultKind::Rot(Rot::Volume), when: When::Steady };
+    rot.inject(lab, &[1], u64::from_le_bytes([BYTE; 8])).await.unwrap();
+    e2e::restart_replicator(lab, 1, Signal::SIGKILL).await.unwrap();
+    file.read_exact_at(block.as_mut_slice(), offset).unwrap();
+    assert!(block.as_slice() == [BYTE; 4096], "the damaged block was served");
+    let first = lab.local_client(1).unwrap();
+    eventually("the takeover ends", async || Ok(first.attach_volume(id, "").await.is_ok())).await.unwrap();
 }
 
 /// Whether `device` still belongs to volume `id`. Another lab may have reused its name.

@@ -212,11 +212,14 @@ fn after_a_crash_only_a_comparison_makes_a_checksum_trusted() {
 fn damage_that_was_found_stays_known_through_crashes_until_its_block_is_written() {
     for seed in 0..10 {
         let (mut node, session) = written();
+        // With the extent size of these tests, a page lists two blocks.
         corrupt(&mut node, None, 0);
         corrupt(&mut node, None, 1);
-        assert_eq!(check(&mut node, session, request(None, None, false)), "DDvv");
-        corrupt(&mut node, None, 2);
-        assert!(is_unreadable(&mut node, session, 2));
+        if seed % 2 == 0 {
+            assert_eq!(check(&mut node, session, request(None, None, false)), "DDvv");
+        } else {
+            assert!(is_unreadable(&mut node, session, 0) && is_unreadable(&mut node, session, 1));
+        }
         assert_eq!(node.write(session, BLOCK, filled(BLOCK, 2), 1), Reply::Done);
         assert_eq!(node.ask(session, Request::Flush), Reply::Done);
 
@@ -227,13 +230,13 @@ fn damage_that_was_found_stays_known_through_crashes_until_its_block_is_written(
         let mut node = node.crash(&mut Rng::new(seed), 3);
         let (session, _) = node.attach(1, 3, Role::Engine);
         assert!(is_unreadable(&mut node, session, 0));
-        assert_eq!(check(&mut node, session, request(None, None, true)), "DvDv");
+        assert_eq!(check(&mut node, session, request(None, None, true)), "Dvvv");
         assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 2));
 
         // The checksum has survived, so a replica that returns can still repair the block.
-        assert_ne!(node.ask(session, repair(None, 2, 9)), Reply::Done);
-        assert_eq!(node.ask(session, repair(None, 2, 1)), Reply::Done);
-        assert_eq!(check(&mut node, session, request(None, None, false)), "Dvvv");
+        assert_ne!(node.ask(session, repair(None, 0, 9)), Reply::Done);
+        assert_eq!(node.ask(session, repair(None, 0, 1)), Reply::Done);
+        assert_eq!(check(&mut node, session, request(None, None, false)), "vvvv");
     }
 }
 

@@ -105,3 +105,27 @@ async fn replica_of_a_down_node_is_rebuilt_and_the_old_one_deleted_on_return() {
     let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
     assert!(content(&disk).await == after, "acknowledged writes are on the new replica");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn volume_is_rebuilt_although_its_attached_node_stays_down() {
+    let mut cluster = Cluster::start_with(|settings| {
+        settings.replace_after_seconds = Some(REPLACE_AFTER_SECONDS);
+        settings.reconnect_timeout_seconds = Some(0);
+        settings.io_timeout_seconds = Some(10);
+    })
+    .await;
+    let one = cluster.client(1);
+    let id = one.create_volume(volume_of("v", SIZE)).await.unwrap().volume_id;
+    let attached = one.attach_volume(&id, "nbd").await.unwrap();
+    let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
+    disk.write(0, 0xa5, 4096).await.unwrap();
+    disk.flush().await.unwrap();
+
+    cluster.node(1).kill();
+    let two = cluster.client(2);
+    in_sync_on(&two, &id, [2, 3]).await;
+    let attached = two.attach_volume(&id, "nbd").await.unwrap();
+    let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
+    assert_eq!(disk.read(0, 4096).await.unwrap(), [0xa5; 4096]);
+    assert_eq!(two.compare_replicas(&id).await.unwrap().different_blocks, 0);
+}

@@ -3,7 +3,8 @@
 //! A fence crashes the volume's user, which would otherwise only pause. It therefore takes a request:
 //! from an attach on another node, from the removal of the node, or through the control API. The
 //! leader completes every fence. Its plan is a pure function of the applied state, so a new leader
-//! finishes what its predecessor started.
+//! finishes what its predecessor started. [`crate::replace`] requests a fence after the I/O timeout, if
+//! the volume can then be rebuilt.
 
 #[cfg(test)]
 mod tests;

@@ -20,11 +20,11 @@ use crate::worklist::Worklist;
 use core::time::Duration;
 use metadata::placement::Free;
 use metadata::{
-    Change, ClusterVersion, Command, Location, NodeInfo, NodeStatus, PoolMode, ReplicaState, State,
-    Volume, VolumeKey,
+    Attachment, Change, ClusterVersion, Command, Location, NodeInfo, NodeStatus, PoolMode,
+    ReplicaState, State, Volume, VolumeKey,
 };
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, VolumeId};
+use types::{Epoch, Instant, NodeId, ReplicaId, SnapshotId, Timeouts, VolumeId};
 
 #[cfg(test)]
 mod tests;
@@ -64,6 +64,8 @@ pub struct HeartbeatTable {
     /// Like `absence`, but also counts the time that a pool is out of service.
     outage: Absence<Location>,
     replace_after: Duration,
+    /// The I/O timeout of the volumes that have none of their own.
+    io_timeout: Duration,
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
     /// For the nodes whose entry in `pools` is current, the version of their [`Report`].
@@ -106,6 +108,7 @@ impl HeartbeatTable {
             absence: Absence::new(now),
             outage: Absence::new(now),
             replace_after: REPLACE_AFTER,
+            io_timeout: Timeouts::DEFAULT.io,
             nodes: BTreeMap::new(),
             pools: Pools::new(),
             upgrade: Upgrade::default(),
@@ -134,6 +137,12 @@ impl HeartbeatTable {
     #[must_use]
     pub fn replacing_after(self, replace_after: Duration) -> Self {
         Self { replace_after, ..self }
+    }
+
+    /// Overrides the default I/O timeout.
+    #[must_use]
+    pub fn with_io_timeout(self, io_timeout: Duration) -> Self {
+        Self { io_timeout, ..self }
     }
 
     /// Finalizes an upgrade once the cluster has been healthy for this long, or else never.
@@ -312,12 +321,6 @@ impl HeartbeatTable {
         self.monitor.silent(up.map(|node| node.node), now)
     }
 
-    /// The nodes that have been down long enough to be replaced.
-    fn gone(&mut self, state: &State, now: Instant) -> Vec<NodeId> {
-        self.absence.look(state.nodes.keys().copied().filter(|node| state.is_down(*node)), now);
-        self.absence.at_least(self.replace_after)
-    }
-
     /// The unavailable pools that are no longer waited for, because of a timeout or a drain.
     fn gone_pools(&self, state: &State) -> Vec<Location> {
         let drained = state
@@ -383,6 +386,7 @@ impl HeartbeatTable {
     }
 
     fn look_for_outages(&mut self, state: &State, now: Instant) {
+        self.absence.look(state.nodes.keys().copied().filter(|node| state.is_down(*node)), now);
         let unavailable = state.pools().filter(|(node, pool)| !node.serves(pool.id));
         self.outage.look(unavailable.map(|(node, pool)| node.location(pool)), now);
     }
@@ -395,14 +399,24 @@ impl HeartbeatTable {
         waited: Option<(Wait, Instant)>,
         now: Instant,
     ) -> bool {
+        let Some(record) = state.volumes.get(&action.volume()) else { return false };
         let mut since = |wait| {
             let since = waited.filter(|(of, _)| *of == wait).map_or(now, |(_, since)| since);
             self.waiting.insert(action.volume(), (wait, since));
             since
         };
         match action {
+            // Until its I/O times out, the volume's user may outlast the outage (R7).
+            replace::Action::Fence { node, .. } => {
+                let timeout = record.limits.io_timeout.map_or(self.io_timeout, Duration::from_secs);
+                self.absence.has_lasted(node, timeout.max(self.replace_after))
+            }
             replace::Action::RebuildOffline { epoch, .. } => {
-                now.since(since(Wait::OfflineRebuild(epoch))) >= OFFLINE_REBUILD_DELAY
+                let waited = now.since(since(Wait::OfflineRebuild(epoch)));
+                // A failover must not have to ask for its volume, however slowly the pod starts.
+                let expects_user = matches!(record.attachment, Attachment::Fenced { from, .. }
+                    if !self.absence.has_lasted(from, self.replace_after));
+                waited >= OFFLINE_REBUILD_DELAY && (!expects_user || waited >= self.replace_after)
             }
             replace::Action::Remove { replica, .. }
                 if state
@@ -415,9 +429,8 @@ impl HeartbeatTable {
             // have all acknowledged writes, and its node must have sent a heartbeat since the
             // release became due. That heartbeat must carry the boot id that Raft has on record,
             // because the report of a reboot could be committed after the release.
-            replace::Action::Release { volume, replica, .. } => {
+            replace::Action::Release { replica, .. } => {
                 let since = since(Wait::Removal(replica));
-                let Some(record) = state.volumes.get(&volume) else { return false };
                 let kept = record.isr.iter().filter(|member| **member != replica);
                 let kept = kept.filter_map(|member| record.replicas.get(member));
                 let same_boot = |at: Location| {
@@ -476,8 +489,8 @@ impl HeartbeatTable {
             steps.push((key, Step::Snapshot(action)));
         }
         self.lagging.retain(|_, since| now.since(*since) < LAGGING_BACKOFF);
-        let (gone, lagging) = (self.gone(state, now), &self.lagging);
-        let change = membership::plan(state, &gone, |node| lagging.contains_key(&node));
+        let gone = self.absence.at_least(self.replace_after);
+        let change = membership::plan(state, &gone, |node| self.lagging.contains_key(&node));
         let second = membership::second_of_two(state);
         self.two_voters = second.map(|_| self.two_voters.unwrap_or(now));
         let overdue = self.two_voters.is_some_and(|since| now.since(since) >= TWO_VOTERS_TIMEOUT);
@@ -538,6 +551,7 @@ impl Key {
             replace::Action::Pause { volume, .. }
             | replace::Action::Remove { volume, .. }
             | replace::Action::Release { volume, .. } => Self::Remove(*volume),
+            replace::Action::Fence { volume, .. } => Self::Volume(*volume),
             replace::Action::RebuildOffline { volume, .. } => Self::RebuildOffline(*volume),
         }
     }

@@ -10,7 +10,8 @@
 //!
 //! Only an engine can rebuild a replica. A detached volume is therefore attached internally, on a
 //! node with an in-sync replica, for as long as the rebuild takes ([`Action::RebuildOffline`];
-//! docs/decisions/0011-replacing-replicas.md, docs/decisions/0019-detached-volumes.md).
+//! docs/decisions/0011-replacing-replicas.md, docs/decisions/0019-detached-volumes.md). If its
+//! attached node stays down, a volume is fenced first ([`Action::Fence`]).
 
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,11 @@ impl<K: Copy + Ord> Absence<K> {
         let before = core::mem::take(&mut self.down);
         let longer = |node| (node, before.get(&node).map_or(Duration::ZERO, |time| *time + passed));
         self.down = down.into_iter().map(longer).collect();
+    }
+
+    /// Whether `node` has been down for at least `time`.
+    pub(crate) fn has_lasted(&self, node: K, time: Duration) -> bool {
+        self.down.get(&node).is_some_and(|down| *down >= time)
     }
 
     /// The nodes that have been down for at least `time`.
@@ -93,12 +99,21 @@ pub enum Action {
         /// The version of the ISR that this decision is based on.
         isr_version: IsrVersion,
     },
-    /// Have `node` attach a detached volume without a device, so that its replicas can be rebuilt.
+    /// Take a volume from a node that is down, so that it can be rebuilt offline
+    /// (docs/decisions/0093-rebuild-without-the-attached-node.md).
+    Fence {
+        volume: VolumeId,
+        /// The attached node.
+        node: NodeId,
+        /// The epoch of its attachment.
+        epoch: Epoch,
+    },
+    /// Have `node` attach an unused volume without a device, so that its replicas can be rebuilt.
     RebuildOffline {
         volume: VolumeId,
         /// A node with an in-sync replica.
         node: NodeId,
-        /// The epoch at which the volume is detached.
+        /// The epoch at which the volume is detached or fenced.
         epoch: Epoch,
     },
 }
@@ -112,6 +127,7 @@ impl Action {
             | Self::Pause { volume, .. }
             | Self::Remove { volume, .. }
             | Self::Release { volume, .. }
+            | Self::Fence { volume, .. }
             | Self::RebuildOffline { volume, .. } => *volume,
         }
     }
@@ -133,6 +149,7 @@ impl Action {
                 Command::ReleaseReplica { volume, replica, isr_version }
             }
             Self::Pause { replica, paused, .. } => Command::PauseResync { replica, paused },
+            Self::Fence { volume, epoch, .. } => Command::Fence { volume, expected_epoch: epoch },
             Self::RebuildOffline { .. } => return None,
         })
     }
@@ -346,7 +363,7 @@ impl<'s> View<'s> {
         targets.place(request, Some(targets.data_of(self.volume)?)).ok()?.pop()
     }
 
-    /// Starts an offline rebuild on `node`, if the volume is detached and there is something to
+    /// Starts an offline rebuild on `node`, or fences the volume for one, if there is something to
     /// rebuild.
     fn rebuild_offline(
         self,
@@ -355,11 +372,27 @@ impl<'s> View<'s> {
         targets: &Targets<'_>,
     ) -> Option<Action> {
         let Volume { volume, epoch, attachment, .. } = *self.volume;
-        let needed = attachment == Attachment::Detached
-            && self.volume.reverting_to().is_none()
+        let action = match attachment {
+            Attachment::Fenced { sealed: None, .. } => return None,
+            Attachment::Detached | Attachment::Fenced { sealed: Some(_), .. } => {
+                Action::RebuildOffline { volume, node, epoch }
+            }
+            Attachment::Attaching { node: attached, .. }
+            | Attachment::Attached { node: attached, .. } => {
+                // A mere move does not justify a fence, and `fence::plan` ends internal attachments.
+                let healthy = self.replicas().filter(|r| self.healthy(r)).count();
+                let lacks_replicas = healthy < self.volume.repl as usize;
+                if !lacks_replicas || self.volume.internal || !self.state.is_down(attached) {
+                    return None;
+                }
+                Action::Fence { volume, node: attached, epoch }
+            }
+        };
+        let needed = self.volume.reverting_to().is_none()
+            && !self.volume.unconfirmed
             && (self.replicas().any(|r| self.rebuildable(r))
                 || self.missing(gone, targets).is_some());
-        needed.then_some(Action::RebuildOffline { volume, node, epoch })
+        needed.then_some(action)
     }
 
     /// The node where the volume is attached, if that node is up.

@@ -117,12 +117,12 @@ impl<'s> Targets<'s> {
         })
     }
 
-    /// The node that rebuilds the replicas of `volume`: the attached node, or else the node with an
-    /// in-sync replica that reaches the most others.
+    /// The node that rebuilds the replicas of `volume`: the attached node unless it is down, or else
+    /// the node with an in-sync replica that reaches the most others.
     pub(crate) fn engine_node(&self, volume: &Volume) -> Option<NodeId> {
         let broken = |node: &NodeId| self.broken.iter().filter(|(from, _)| from == node).count();
         let offline = || self.sources(volume).map(|replica| replica.node).min_by_key(broken);
-        volume.attachment.attached_node().or_else(offline)
+        volume.attachment.attached_node().filter(|node| !self.state.is_down(*node)).or_else(offline)
     }
 
     /// What another replica of `volume` would receive; `None` until the nodes have reported it.

@@ -196,6 +196,7 @@ impl Heartbeats {
         *self.inner() = policy::leader::HeartbeatTable::new(now)
             .with_monitor(monitor)
             .replacing_after(config.replace_after)
+            .with_io_timeout(config.timeouts.io)
             .finalizing_after(config.finalize_after)
             .with_rebalancer(Rebalancer::new(config.rebalancing, now, hostio::clock::unix_ms()));
         self.failed.lock().unwrap_or_else(PoisonError::into_inner).clear();

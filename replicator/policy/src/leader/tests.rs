@@ -120,3 +120,69 @@ fn lagging_learner_is_retried_after_a_backoff() {
     assert!(!promotes(&mut table, 200) && !promotes(&mut table, 2_100));
     assert!(promotes(&mut table, 2_200));
 }
+
+/// Runs the leader from second `from`. Returns its first action, and the second in which it is due.
+fn first_action(
+    table: &mut HeartbeatTable,
+    cluster: &Cluster,
+    from: u64,
+) -> (replace::Action, u64) {
+    for second in from..from + 1000 {
+        let now = at(second * 1000);
+        for (node, pools) in cluster.pools() {
+            if !cluster.state.is_down(node) {
+                table.record_heartbeat(info(node.0), pools, now);
+            }
+        }
+        if let Some(action) = table.replacements(&cluster.state, now).pop() {
+            assert!(table.confirms(&cluster.state, action, now));
+            return (action, second);
+        }
+    }
+    panic!("the leader does nothing");
+}
+
+/// Fences the first attachment, and seals the replica on node 2. Returns the rebuild that must follow.
+fn fence_and_seal(cluster: &mut Cluster) -> replace::Action {
+    cluster.done(Command::Fence { volume: VOLUME, expected_epoch: Epoch(1) });
+    cluster.done(Command::FenceSealed { volume: VOLUME, epoch: Epoch(2), replica: replica(2) });
+    replace::Action::RebuildOffline { volume: VOLUME, node: NodeId(2), epoch: Epoch(2) }
+}
+
+#[test]
+fn volume_of_a_down_node_is_fenced_for_a_rebuild_only_after_its_io_timeout() {
+    // The default I/O timeout, that of the volume, and the second of the fence.
+    for (default, own, due) in
+        [(20, None, 300), (400, None, 400), (20, Some(900), 900), (400, Some(10), 300)]
+    {
+        let mut cluster = Cluster::attached(&[1, 2]);
+        cluster.done(Command::LimitVolume {
+            volume: VOLUME,
+            modified: 0,
+            iops: None,
+            bandwidth: None,
+            io_timeout: Some(own),
+            write_through: None,
+        });
+        cluster.done(Command::NodeDown { node: NodeId(1) });
+        let mut table = HeartbeatTable::new(at(0)).with_io_timeout(Duration::from_secs(default));
+        let fence = replace::Action::Fence { volume: VOLUME, node: NodeId(1), epoch: Epoch(1) };
+        assert_eq!(first_action(&mut table, &cluster, 0), (fence, due));
+        let rebuild = fence_and_seal(&mut cluster);
+        assert_eq!(first_action(&mut table, &cluster, due), (rebuild, due + 10));
+    }
+}
+
+#[test]
+fn fenced_volume_that_is_not_used_again_is_rebuilt_after_the_delay() {
+    for (node_returns, due) in [(false, 310), (true, 300)] {
+        let mut cluster = Cluster::attached(&[1, 2]);
+        cluster.shrink(1);
+        cluster.done(Command::NodeDown { node: NodeId(1) });
+        let rebuild = fence_and_seal(&mut cluster);
+        if node_returns {
+            cluster.done(Command::RegisterNode(info(1)));
+        }
+        assert_eq!(first_action(&mut HeartbeatTable::new(at(0)), &cluster, 0), (rebuild, due));
+    }
+}

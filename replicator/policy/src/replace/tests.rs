@@ -67,6 +67,10 @@ impl Cluster {
                 self.done(action.command(new).unwrap());
                 format!("release from {at}")
             }
+            Action::Fence { node, .. } => {
+                self.done(action.command(new).unwrap());
+                format!("fence {node}")
+            }
             Action::RebuildOffline { node, epoch, .. } => {
                 assert_eq!(epoch, self.state.volumes[&VOLUME].epoch);
                 format!("rebuild on {node}")
@@ -251,7 +255,7 @@ fn offline_rebuild_starts_only_if_it_can_make_progress() {
     assert_eq!(cluster.next(&[4]), "remove from 3");
     assert_eq!(cluster.next(&[4]), "nothing");
 
-    // The attached node is down: the fence comes first, then the next user.
+    // The attached node is down, and has the only in-sync replica.
     let mut cluster = attached(2);
     cluster.failed(2);
     cluster.shrink(2);
@@ -276,6 +280,13 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
     // The attached node is down, so the fence comes first.
     let mut cluster = attached(2);
     cluster.mark_down(1);
+    assert_eq!(cluster.next(&[1]), "fence 1");
+    assert_eq!(cluster.next(&[1]), "nothing", "no replica is sealed yet");
+
+    // A fence would gain nothing, because no node can take another replica.
+    let mut cluster = attached(2);
+    cluster.mark_down(1);
+    cluster.mark_down(3);
     assert_eq!(cluster.next(&[1]), "nothing");
 
     // The only replica has failed, so there is no source.
@@ -536,9 +547,7 @@ fn replica_outside_the_allowed_topology_is_moved() {
 #[test]
 fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
     use metadata::ClusterVersion;
-    for (version, next) in
-        [(ClusterVersion::BACKUPS, "nothing"), (ClusterVersion::INTEGRITY, "rebuild on 1")]
-    {
+    for version in [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY] {
         let mut cluster = Cluster::new();
         cluster.done(Command::FinalizeUpgrade { version });
         cluster.volume(&[1, 2]);
@@ -555,6 +564,8 @@ fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
         cluster.mark_down(2);
         cluster.done(Command::Fence { volume, expected_epoch: Epoch(1) });
         cluster.done(Command::FenceSealed { volume, epoch: Epoch(2), replica: replica(1) });
-        assert_eq!(cluster.next(&[2]), next);
+        let is_detached = cluster.state.volumes[&VOLUME].attachment == Attachment::Detached;
+        assert_eq!(is_detached, version == ClusterVersion::INTEGRITY);
+        assert_eq!(cluster.next(&[2]), "rebuild on 1");
     }
 }

@@ -34,6 +34,8 @@ pub struct Pool {
     pub limited: BTreeMap<ReplicaId, u64>,
     /// The number of snapshots of all replicas.
     pub snapshots: u64,
+    /// The epoch that each replica has sealed. Empty before cluster version 3.
+    pub sealed: BTreeMap<ReplicaId, u64>,
 }
 
 impl Pool {
@@ -49,7 +51,14 @@ impl Pool {
             .map(|r| (r.replica, r.available))
             .collect();
         let snapshots = replicas.iter().map(|r| r.snapshots.len() as u64).sum();
-        Self { free, reserve, allocated, available, limited, snapshots }
+        let sealed = replicas.iter().map(|r| (r.replica, r.sealed.0)).collect();
+        Self { free, reserve, allocated, available, limited, snapshots, sealed }
+    }
+
+    /// Whether the pool has `replica`, and not in an image that is older than its record (R11).
+    pub(crate) fn has_current(&self, replica: &Replica) -> bool {
+        self.allocated.contains_key(&replica.replica)
+            && self.sealed.get(&replica.replica).is_none_or(|epoch| Epoch(*epoch) >= replica.sealed)
     }
 
     /// Bytes that `replica` can still allocate; `None` if it is not in the pool.

@@ -20,7 +20,7 @@ use crate::worklist::Worklist;
 use core::time::Duration;
 use metadata::placement::Free;
 use metadata::{
-    Attachment, Change, ClusterVersion, Command, Location, NodeInfo, NodeStatus, PoolMode,
+    Attachment, Change, ClusterVersion, Command, Location, NodeInfo, NodeStatus, PoolMode, Replica,
     ReplicaState, State, Volume, VolumeKey,
 };
 use std::collections::{BTreeMap, BTreeSet};
@@ -426,31 +426,35 @@ impl HeartbeatTable {
                 now.since(since(Wait::Removal(replica))) >= VACATE_DELAY
             }
             // A host that has just died is not marked as down yet. So every replica that stays must
-            // have all acknowledged writes, and its node must have sent a heartbeat since the
-            // release became due. That heartbeat must carry the boot id that Raft has on record,
-            // because the report of a reboot could be committed after the release.
+            // have all acknowledged writes, and a heartbeat must have confirmed it since the release
+            // became due. The heartbeat with which a node returns does not count, because the node
+            // may not know yet that it was rolled back (R32).
             replace::Action::Release { replica, .. } => {
-                let since = since(Wait::Removal(replica));
+                let due = since(Wait::Removal(replica));
+                let since = self.worklist.nodes_changed.map_or(due, |changed| changed.max(due));
                 let kept = record.isr.iter().filter(|member| **member != replica);
                 let kept = kept.filter_map(|member| record.replicas.get(member));
-                let same_boot = |at: Location| {
-                    let mut reported =
-                        self.nodes.get(&at.node).into_iter().flat_map(|info| &info.pools);
-                    let reported = reported.find(|pool| pool.id == at.pool);
-                    state.pool(at).map(|pool| pool.boot) == reported.map(|pool| pool.boot)
-                };
-                let there = |kept: &&metadata::Replica| {
-                    let intact =
-                        kept.state == ReplicaState::Ready && state.retains_writes(record, kept);
-                    intact
+                let there = |kept: &&Replica| {
+                    kept.state == ReplicaState::Ready
+                        && state.retains_writes(record, kept)
                         && self.monitor.heard_since(kept.node, since)
-                        && same_boot(kept.location())
+                        && self.is_reported_intact(state, kept)
                 };
                 // Other members may be down and waiting for their own release.
                 kept.filter(|kept| !kept.leaving).filter(there).count() >= record.repl as usize
             }
             _ => true,
         }
+    }
+
+    /// Whether the last heartbeat of its node shows `replica` as `state` records it. Raft learns only
+    /// later of a reboot, a failed pool or an older image.
+    fn is_reported_intact(&self, state: &State, replica: &Replica) -> bool {
+        let Some(info) = self.nodes.get(&replica.node) else { return false };
+        state.nodes.get(&replica.node).is_some_and(|node| node.matches(info))
+            && !state.is_unavailable(replica)
+            && self.knows_usage(replica.node)
+            && self.pool(replica.location()).is_some_and(|pool| pool.has_current(replica))
     }
 
     /// The steps that abort the volumes which cannot be populated.

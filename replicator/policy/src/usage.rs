@@ -34,6 +34,8 @@ struct PoolReport {
     allocated: Difference,
     limited: Difference,
     snapshots: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sealed: Difference,
 }
 
 /// The usage in one heartbeat. Versions count the changes within one run of the node's daemon.
@@ -66,13 +68,16 @@ impl Report {
             Some(_) => {}
         }
         let mut before = core::mem::take(pools);
-        for (id, PoolReport { free, reserve, available, allocated, limited, snapshots }) in
-            self.pools
-        {
+        for (id, report) in self.pools {
             let old = before.remove(&id).unwrap_or_default();
-            let (allocated, limited) =
-                (patched(old.allocated, allocated), patched(old.limited, limited));
-            pools.insert(id, Pool { free, reserve, allocated, available, limited, snapshots });
+            let PoolReport { free, reserve, available, snapshots, .. } = report;
+            let allocated = patched(old.allocated, report.allocated);
+            let limited = patched(old.limited, report.limited);
+            let sealed = patched(old.sealed, report.sealed);
+            pools.insert(
+                id,
+                Pool { free, reserve, allocated, available, limited, snapshots, sealed },
+            );
         }
         self.version
     }
@@ -100,7 +105,8 @@ impl Reporter {
             let Pool { free, reserve, available, snapshots, .. } = *new;
             let allocated = difference(&old.allocated, &new.allocated);
             let limited = difference(&old.limited, &new.limited);
-            (*id, PoolReport { free, reserve, available, allocated, limited, snapshots })
+            let sealed = difference(&old.sealed, &new.sealed);
+            (*id, PoolReport { free, reserve, available, allocated, limited, snapshots, sealed })
         };
         let pools = self.pools.iter().filter(|_| base != Some(self.version)).map(report).collect();
         Report { base, version: self.version, pools }
@@ -119,10 +125,8 @@ mod tests {
     use kit::Rng;
 
     fn usage(replicas: u64, bytes: impl FnMut(u64) -> u64) -> Pool {
-        Pool {
-            allocated: (0..replicas).map(replica).zip((0..).map(bytes)).collect(),
-            ..Pool::default()
-        }
+        let allocated: BTreeMap<_, _> = (0..replicas).map(replica).zip((0..).map(bytes)).collect();
+        Pool { sealed: allocated.clone(), allocated, ..Pool::default() }
     }
 
     #[test]

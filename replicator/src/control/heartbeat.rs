@@ -7,6 +7,7 @@ use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::future::join_all;
 use hostio::clock::until_next;
+use metadata::ClusterVersion;
 use policy::capacity::{NodePools, Pool};
 use policy::jobs;
 use policy::liveness::HEARTBEAT_INTERVAL;
@@ -59,7 +60,11 @@ impl Meter {
             // Asked together, so that the free space and the allocations are of one moment.
             let (stats, replicas) =
                 tokio::try_join!(disk.data.pool(), disk.data.replicas()).ok()?;
-            Some((stats.pool, Pool::of(&stats, &replicas)))
+            let mut pool = Pool::of(&stats, &replicas);
+            if node.meta.state().version < ClusterVersion::INTEGRITY {
+                pool.sealed.clear();
+            }
+            Some((stats.pool, pool))
         });
         Some(join_all(usage).await.into_iter().flatten().collect())
     }

@@ -1,12 +1,47 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::testing::{Cluster, VOLUME, info, info_with, replica};
+use crate::testing::{Cluster, VOLUME, info, info_with, pool, replica};
 use types::BootId;
 
 /// Milliseconds since boot.
 fn at(ms: u64) -> Instant {
     Instant(ms * 1_000_000)
+}
+
+/// The usage of a node whose pool has its replica.
+fn usage(node: u64) -> NodePools {
+    [(pool(node), Pool { allocated: [(replica(node), 0)].into(), ..Pool::default() })].into()
+}
+
+#[test]
+fn release_does_not_count_on_a_node_that_returns_without_its_data() {
+    type Damage = fn(&mut NodeInfo, &mut Pool);
+    let rows: &[(&str, Damage, bool)] = &[
+        ("it is intact", |_, pool| pool.sealed = [(replica(1), 1)].into(), true),
+        ("it reports no epochs", |_, _| {}, true),
+        ("its pool is older", |_, pool| pool.sealed = [(replica(1), 0)].into(), false),
+        ("its pool lacks the replica", |_, pool| pool.allocated.clear(), false),
+        ("its pool has failed", |info, _| info.pools[0].bytes = 0, false),
+        ("its daemon is not registered yet", |info, _| info.process = Default::default(), false),
+    ];
+    for (name, damage, is_released) in rows {
+        let mut cluster = Cluster::attached(&[1, 2]);
+        cluster.done(Command::ModifyVolume {
+            volume: VOLUME,
+            modified: 0,
+            repl: Some(1),
+            class: None,
+        });
+        let mut table = HeartbeatTable::new(at(0));
+        assert_eq!(table.replacements(&cluster.state, at(1_000)), []);
+        let mut info = info(1);
+        let mut pools = usage(1);
+        damage(&mut info, pools.get_mut(&pool(1)).unwrap());
+        table.record_heartbeat(info, pools, at(1_100));
+        let actions = table.replacements(&cluster.state, at(1_200));
+        assert_eq!(actions.len(), usize::from(*is_released), "{name}");
+    }
 }
 
 #[test]
@@ -16,11 +51,11 @@ fn release_waits_for_new_heartbeats_from_the_remaining_replicas() {
     cluster.attach(1);
     let mut table = HeartbeatTable::new(at(0));
     let heartbeat = |table: &mut HeartbeatTable, node, ms| {
-        table.record_heartbeat(info(node), NodePools::new(), at(ms))
+        table.record_heartbeat(info(node), usage(node), at(ms))
     };
     let reboot = |table: &mut HeartbeatTable, ms| {
         let info = info_with(1, |pool| pool.boot = BootId::from_bytes([9; 16]));
-        table.record_heartbeat(info, NodePools::new(), at(ms))
+        table.record_heartbeat(info, usage(1), at(ms))
     };
     heartbeat(&mut table, 1, 900);
     heartbeat(&mut table, 2, 900);
@@ -76,7 +111,7 @@ fn down_replica_is_released_although_another_is_silent() {
     cluster.done(Command::NodeDown { node: NodeId(3) });
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     assert_eq!(table.replacements(&cluster.state, at(1_000)), []);
-    let _ = table.record_heartbeat(info(1), NodePools::new(), at(1_100));
+    let _ = table.record_heartbeat(info(1), usage(1), at(1_100));
     let actions = table.replacements(&cluster.state, at(1_200));
     let isr_version = cluster.isr_version();
     let release = replace::Action::Release { volume: VOLUME, replica: replica(3), isr_version };
@@ -94,9 +129,9 @@ fn heartbeat_from_a_rebooted_replica_does_not_allow_a_release() {
     cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(1), class: None });
     let mut table = HeartbeatTable::new(at(0));
     assert_eq!(table.replacements(&cluster.state, at(1_000)), []);
-    let _ = table.record_heartbeat(rebooted, NodePools::new(), at(1_100));
+    let _ = table.record_heartbeat(rebooted, usage(3), at(1_100));
     assert_eq!(table.replacements(&cluster.state, at(1_200)), []);
-    let _ = table.record_heartbeat(info(2), NodePools::new(), at(1_300));
+    let _ = table.record_heartbeat(info(2), usage(2), at(1_300));
     let isr_version = cluster.isr_version();
     let release = replace::Action::Release { volume: VOLUME, replica: replica(1), isr_version };
     assert_eq!(table.replacements(&cluster.state, at(1_400)), [release]);

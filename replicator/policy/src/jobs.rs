@@ -7,6 +7,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::capacity::is_new;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
@@ -27,6 +28,9 @@ const MAX_RESTARTS: u32 = 3;
 const MAX_SLOW_RESTARTS: u32 = 10;
 /// How long a report or an error counts. The controller reports at least once a minute.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
+/// How long a new replica that has failed counts after its removal. The next attempt begins within this
+/// time.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most replicas beyond the desired number that a volume gets in place of stalled ones. If
 /// those stall too, the fault lies with the source.
 const MAX_EXTRA_REPLICAS: usize = 2;
@@ -160,6 +164,8 @@ pub struct Jobs {
     reports: BTreeMap<Reporter, (Instant, Reports)>,
     /// The errors of the leader's own steps.
     errors: BTreeMap<VolumeId, (Instant, String)>,
+    /// When each volume was last seen with a new replica that had failed.
+    failed_targets: BTreeMap<VolumeId, Instant>,
     running: BTreeMap<(Kind, Subject), Progress>,
     looked: Option<Instant>,
 }
@@ -185,6 +191,7 @@ impl Jobs {
         let passed = now.since(self.looked.replace(now).unwrap_or(now));
         let passed = passed.min(JOB_INTERVAL + STALL_THRESHOLD);
         self.errors.retain(|_, (at, _)| now.since(*at) < REPORT_TIMEOUT);
+        self.failed_targets.retain(|_, at| now.since(*at) < RETRY_TIMEOUT);
         self.reports.retain(|reporter, (at, _)| {
             let is_down = matches!(reporter, Reporter::Node(node) if state.is_down(*node));
             !is_down && now.since(*at) < REPORT_TIMEOUT
@@ -203,7 +210,12 @@ impl Jobs {
         }
         for volume in state.volumes.values() {
             let own_error = self.errors.get(&volume.volume).map(|(_, error)| error);
-            for (kind, subject) in jobs_of(state, volume, own_error.is_some(), unix_ms) {
+            if has_failed_target(state, volume) {
+                self.failed_targets.insert(volume.volume, now);
+            }
+            let start_fails =
+                own_error.is_some() || self.failed_targets.contains_key(&volume.volume);
+            for (kind, subject) in jobs_of(state, volume, start_fails, unix_ms) {
                 let mut report = reports.get(&subject).copied().cloned().unwrap_or_default();
                 if kind == Kind::Restore {
                     report.done = restored(volume, targets);
@@ -269,10 +281,25 @@ impl Jobs {
     }
 }
 
+/// Whether a replica of `volume` has failed in a working pool before it was ever in sync.
+fn has_failed_target(state: &State, volume: &Volume) -> bool {
+    volume.replicas.values().any(|replica| {
+        replica.state == ReplicaState::Failed
+            && !volume.isr.contains(&replica.replica)
+            && is_new(volume, replica)
+            && !state.is_unavailable(replica)
+    })
+}
+
 /// The jobs that `volume` is waiting for. Work that only waits for a node, a disk or free space is
-/// left out, because that is reported as the cause. `step_fails` tells whether the leader's last
-/// step for the volume has failed.
-fn jobs_of(state: &State, volume: &Volume, step_fails: bool, unix_ms: u64) -> Vec<(Kind, Subject)> {
+/// left out, because that is reported as the cause. `start_fails` tells whether the leader's last
+/// step for the volume, or a new replica of it, has failed.
+fn jobs_of(
+    state: &State,
+    volume: &Volume,
+    start_fails: bool,
+    unix_ms: u64,
+) -> Vec<(Kind, Subject)> {
     let is_deleting = |replica: &Replica| {
         (replica.state == ReplicaState::Deleting || volume.lifecycle == Lifecycle::Deleting)
             && !state.is_unavailable(replica)
@@ -309,14 +336,19 @@ fn jobs_of(state: &State, volume: &Volume, step_fails: bool, unix_ms: u64) -> Ve
     let kind = departure.filter(|_| !volume.degraded()).unwrap_or(Kind::Rebuild);
     let mut has_target = false;
     for replica in volume.replicas.values() {
-        let is_usable = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
+        let is_usable = match replica.state {
+            ReplicaState::Ready => true,
+            // Each attempt has a new replica, so only a job of the volume spans them all.
+            ReplicaState::Creating => !start_fails,
+            ReplicaState::Failed | ReplicaState::Deleting => false,
+        };
         let is_behind = is_usable && !volume.isr.contains(&replica.replica);
         if is_behind && !replica.paused && !state.is_unavailable(replica) {
             jobs.push((kind, Subject::Replica(replica.replica)));
             has_target = true;
         }
     }
-    let is_needed = kind != Kind::Rebuild || (step_fails && volume.degraded());
+    let is_needed = kind != Kind::Rebuild || (start_fails && volume.degraded());
     if is_needed && !has_target {
         jobs.push((kind, Subject::Volume(volume.volume)));
     }

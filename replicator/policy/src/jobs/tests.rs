@@ -3,8 +3,8 @@
 use super::*;
 use crate::leader::{HeartbeatTable, REPLACE_AFTER};
 use crate::replace::Action;
-use crate::testing::{Cluster, VOLUME, info, info_with, location, pool, replica};
-use metadata::Command;
+use crate::testing::{Cluster, VOLUME, incarnation, info, info_with, location, pool, replica};
+use metadata::{Command, NewReplica};
 
 /// A leader, and the time in seconds.
 struct Leader {
@@ -167,4 +167,40 @@ fn replica_is_not_replaced_while_its_engine_reports_nothing() {
     leader.cluster.shrink(2);
     leader.run(2 * REPLACE_AFTER, |_| Reports::new());
     assert_eq!(leader.replacements(), []);
+}
+
+#[test]
+fn rebuild_is_stalled_while_its_new_replicas_fail_at_their_creation() {
+    let mut leader = Leader::new();
+    leader.cluster.shrink(2);
+    leader.cluster.done(Command::NodeDown { node: NodeId(2) });
+    let add = |leader: &mut Leader, number| {
+        let added = leader.cluster.state.volumes[&VOLUME].added;
+        let new = NewReplica {
+            replica: replica(number),
+            incarnation: incarnation(number),
+            node: NodeId(3),
+            pool: pool(3),
+        };
+        leader.cluster.done(Command::AddReplica { volume: VOLUME, added, replica: new });
+        leader.run(JOB_INTERVAL, |_| Reports::new());
+        replica(number)
+    };
+    for number in 10..14 {
+        let replica = add(&mut leader, number);
+        leader.cluster.done(Command::ReplicaFailed { replica, reason: "refused".into() });
+        leader.run(5 * JOB_INTERVAL, |_| report(Subject::Volume(VOLUME), 0, "n3: refused"));
+        let isr_version = leader.cluster.isr_version();
+        leader.cluster.done(Command::RemoveReplica { volume: VOLUME, replica, isr_version });
+        leader.cluster.done(Command::ReplicaDeleted { replica });
+        leader.run(5 * JOB_INTERVAL, |_| Reports::new());
+    }
+    let found: Vec<_> =
+        leader.stalled().into_iter().map(|job| (job.kind, job.last_error)).collect();
+    assert_eq!(found, [(Kind::Rebuild, "n3: refused".to_owned())]);
+
+    let replica = add(&mut leader, 14);
+    leader.cluster.done(Command::ReplicaReady { replica });
+    leader.run(JOB_INTERVAL, |_| Reports::new());
+    assert_eq!(leader.stalled(), []);
 }

@@ -125,8 +125,8 @@ csi_common::settings! { Settings {
     kubeconfig: PathBuf,
 } }
 
-/// The port of the Service holdfast-placement.
-const WEBHOOK_SERVICE_PORT: u16 = 443;
+/// The port that the Service holdfast-placement has only while the controllers decide about drains.
+const GUARD_SERVICE_PORT: u16 = 7430;
 /// Seconds accepted for `gone_after_seconds`.
 const GONE_AFTER: core::ops::RangeInclusive<u64> = 60..=30 * 86_400;
 
@@ -150,7 +150,7 @@ fn main() -> anyhow::Result<()> {
     let Arguments { config, probe, guard, settings } = Arguments::parse();
     if let Some(service) = guard {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        return Ok(runtime.block_on(webhook::run_guard((service, WEBHOOK_SERVICE_PORT).into()))?);
+        return Ok(runtime.block_on(webhook::run_guard((service, GUARD_SERVICE_PORT).into()))?);
     }
     let settings = settings.or(read_config(config.as_deref())?);
     let endpoint = settings.endpoint.context("--endpoint is missing")?;

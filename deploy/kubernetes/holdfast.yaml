@@ -575,7 +575,10 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
-  ports: [{port: 443, targetPort: placement}]
+  ports:
+  - {name: webhook, port: 443, targetPort: placement}
+  # A guard is ready only while it reaches this port. A manifest without drain protection removes the port, so that the guards fail open.
+  - {name: guard, port: 7430, targetPort: placement}
 ---
 # Source: holdfast/templates/45-web.yaml
 # The web UI over TLS. It is available once a Secret holdfast-web of type kubernetes.io/tls exists

@@ -125,9 +125,14 @@ impl Guards {
 
     /// Whether `node` exists and is not cordoned, from a consistent read.
     pub async fn is_schedulable(&self, node: &str) -> Result<bool, CallError> {
+        Ok(self.is_cordoned(node).await? == Some(false))
+    }
+
+    /// Whether `node` is cordoned, from a consistent read; `None` if it does not exist.
+    pub async fn is_cordoned(&self, node: &str) -> Result<Option<bool>, CallError> {
         let nodes = Api::<Node>::all(self.kubernetes.client());
         let node = with_timeout("get node", nodes.get_opt(node)).await?;
-        Ok(node.is_some_and(|node| node.spec.and_then(|spec| spec.unschedulable) != Some(true)))
+        Ok(node.map(|node| node.spec.and_then(|spec| spec.unschedulable) == Some(true)))
     }
 
     /// The record of drains; its text is empty if it was never written.

@@ -44,7 +44,7 @@ impl Drains {
         Guards::new(self.seen.borrow().kubernetes.clone(), self.namespace.clone())
     }
 
-    /// Keeps a guard on every member that is not cordoned. Never returns.
+    /// Keeps a guard on every member until it is drained. Never returns.
     pub async fn maintain_guards(self) {
         loop {
             let view = self.seen.borrow().view.clone();
@@ -64,25 +64,38 @@ impl Drains {
 
         let (mut record, stored) = read_record(&guards).await?;
         record.drained.retain(is_member);
+        record.guarded.retain(is_member);
         record.unchecked_since = None;
-        if record != Record::parse(&stored.text) {
-            guards.write_record(&Versioned { text: record.to_text(), ..stored }).await?;
-        }
+        write_changes(&guards, &record, stored).await?;
 
         let template = guards.template().await?;
         let existing = guards.list_and_protect(&template).await?;
+        // A drain is recorded before its guard is deleted, so the record must be newer than the list.
+        let (mut record, stored) = read_record(&guards).await?;
         for guard in &existing {
-            // On a cordoned node the guard would not be replaced, so it stays.
+            // A drain may be waiting for the guard of a cordoned node, so that one stays.
             if !is_member(&guard.node)
                 || (guard.is_outdated && guards.is_schedulable(&guard.node).await?)
             {
                 guards.delete(guard).await?;
+                record.guarded.remove(&guard.node);
+            } else {
+                record.guarded.insert(guard.node.clone());
             }
         }
+        let mut unguarded = Vec::new();
         for node in &view.cluster.nodes {
             let has_guard = existing.iter().any(|guard| guard.node == node.name);
-            if !has_guard && guards.is_schedulable(&node.name).await? {
-                guards.create(&template, &node.name).await?;
+            if !has_guard
+                && let Some(is_cordoned) = guards.is_cordoned(&node.name).await?
+                && record.record_missing_guard(&node.name, is_cordoned)
+            {
+                unguarded.push(&node.name);
+            }
+        }
+        if write_changes(&guards, &record, stored).await? {
+            for node in unguarded {
+                guards.create(&template, node).await?;
             }
         }
         Ok(())
@@ -101,8 +114,7 @@ impl Drains {
         if request.dry_run || options.as_array().is_some_and(|modes| !modes.is_empty()) {
             return Ok(answer);
         }
-        let is_current = record == Record::parse(&stored.text)
-            || guards.write_record(&Versioned { text: record.to_text(), ..stored }).await?;
+        let is_current = write_changes(&guards, &record, stored).await?;
         if let Answer::Allow(_) = answer {
             if !is_current {
                 return Ok(Answer::Refuse("another drain was decided at the same time".to_owned()));
@@ -124,6 +136,18 @@ async fn read_record(guards: &Guards) -> Result<(Record, Versioned), CallError> 
         }
     }
     Ok((record, stored))
+}
+
+/// Writes `record` if it differs from `stored`. Returns false if another controller has written first.
+async fn write_changes(
+    guards: &Guards,
+    record: &Record,
+    stored: Versioned,
+) -> Result<bool, CallError> {
+    if *record == Record::parse(&stored.text) {
+        return Ok(true);
+    }
+    guards.write_record(&Versioned { text: record.to_text(), ..stored }).await
 }
 
 /// Answers the AdmissionReview for the eviction of a guard.

@@ -435,6 +435,19 @@ fn drain_protection_can_be_switched_off() {
     assert!(!text.contains("guard") && !text.contains("drain-protection"));
 }
 
+/// `kubectl apply` deletes no guard, but it removes a port. Release 0.3.0 has only port 443.
+#[test]
+fn port_of_the_guards_exists_only_with_drain_protection() {
+    for (enabled, expected) in [(true, vec![443, 7430]), (false, vec![443])] {
+        let all = documents_with(&format!("--set drainProtection.enabled={enabled}"));
+        let mut services = all.iter().filter(|document| kind(document) == "Service");
+        let service = services.find(|it| it["metadata"]["name"] == "holdfast-placement").unwrap();
+        let ports = service["spec"]["ports"].as_array().unwrap();
+        let numbers: Vec<_> = ports.iter().map(|port| port["port"].as_u64().unwrap()).collect();
+        assert_eq!(numbers, expected);
+    }
+}
+
 /// `kubectl drain` refuses to evict a pod with an emptyDir unless given an extra flag. It skips
 /// DaemonSet pods, so only the controller matters.
 #[test]

@@ -23,6 +23,8 @@ pub enum Answer {
 pub struct Record {
     /// The nodes that may stop at any moment, until they are uncordoned.
     pub drained: BTreeSet<String>,
+    /// The nodes that have a guard, or have lost it while they were cordoned.
+    pub guarded: BTreeSet<String>,
     /// When a controller first failed to reach a leader for a drain, in Unix seconds. Any controller
     /// that reaches one clears it, so a single controller that is cut off allows nothing.
     pub unchecked_since: Option<i64>,
@@ -38,6 +40,16 @@ impl Record {
 
     pub fn to_text(&self) -> String {
         serde_json::json!(self).to_string()
+    }
+
+    /// Records that `node` has no guard, and returns whether it is to get one. A cordoned node gets none
+    /// if a drain has evicted its guard, or an operator has deleted it in order to drain anyway.
+    pub fn record_missing_guard(&mut self, node: &str, is_cordoned: bool) -> bool {
+        if !is_cordoned {
+            self.guarded.remove(node);
+            return true;
+        }
+        !self.guarded.contains(node) && !self.drained.contains(node)
     }
 
     /// Records the `decision` about a drain of `node` at `now` (Unix seconds), and answers it.
@@ -73,6 +85,21 @@ impl Record {
 mod tests {
     use super::*;
     use Decision::{Proceed, ProceedWithOutage, Unknown};
+
+    #[test]
+    fn cordoned_node_gets_a_guard_unless_it_was_removed_on_purpose() {
+        let mut record = Record::default();
+        assert!(record.record_missing_guard("n1", true), "it has never had a guard");
+        record.guarded.insert("n1".to_owned());
+        assert!(!record.record_missing_guard("n1", true), "an operator has deleted it");
+        assert!(record.record_missing_guard("n1", false), "the node was uncordoned");
+        assert!(
+            record.record_missing_guard("n1", true),
+            "it was cordoned before it had a new guard"
+        );
+        record.apply("n1", Proceed, 0);
+        assert!(!record.record_missing_guard("n1", true), "the node was drained");
+    }
 
     #[test]
     fn drain_is_allowed_when_safe_or_after_a_lasting_outage() {

@@ -29,7 +29,12 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
-  ports: [{port: 443, targetPort: placement}]
+  ports:
+  - {name: webhook, port: 443, targetPort: placement}
+  {{- if .Values.drainProtection.enabled }}
+  # A guard is ready only while it reaches this port. A manifest without drain protection removes the port, so that the guards fail open.
+  - {name: guard, port: 7430, targetPort: placement}
+  {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration

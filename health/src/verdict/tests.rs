@@ -17,7 +17,8 @@ fn advice_names_only_steps_that_work() {
         (|s| s.cluster.volumes[0].priority_io = "low".into(), "Wait", "add a node"),
         (
             |s| {
-                let (node, zone) = ("n1".into(), String::new());
+                let node = "n1".into();
+                let zone = String::new();
                 s.cluster.volumes[0].allowed = vec![client::api::Segment { node, zone }];
             },
             "add a node",
@@ -27,7 +28,10 @@ fn advice_names_only_steps_that_work() {
         (|s| s.on_removed_node = true, "new id", "Start n2"),
         (|s| drop(s.reports.insert(3, Err(ErrorCode::NodeRemoved.tag("no")))), "new id", "n3"),
         (
-            |s| (s.without_credentials, report(s, 1).tls) = (true, Some(Default::default())),
+            |s| {
+                s.without_credentials = true;
+                report(s, 1).tls = Some(Default::default());
+            },
             "--credentials",
             "Start n2",
         ),
@@ -134,8 +138,8 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         (|s| report(s, 3).pools[0].set_state(PoolState::Missing), Degraded, "neither configured"),
         (
             |s| {
-                (report(s, 3).frontend, report(s, 3).frontend_reason) =
-                    (String::new(), "no FUSE".into())
+                report(s, 3).frontend = String::new();
+                report(s, 3).frontend_reason = "no FUSE".into();
             },
             Degraded,
             "cannot attach",
@@ -145,7 +149,8 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         (|s| report(s, 3).pools[0].set_state(PoolState::BackingFull), InDanger, "out of space"),
         (
             |s| {
-                let (path, state) = ("/dev/sdc".into(), PoolState::Foreign.into());
+                let path = "/dev/sdc".into();
+                let state = PoolState::Foreign.into();
                 report(s, 3).pools.push(Pool { path, state, ..Pool::default() });
             },
             Degraded,

@@ -6,7 +6,7 @@ use metadata::{ProposeError, Refused, State};
 use policy::targets::Refusal;
 use thiserror::Error;
 use tonic::{Code, Status};
-use types::{ErrorCode, NodeId};
+use types::{BlockResult, ErrorCode, IoError, NodeId};
 
 /// Why a command did not succeed.
 #[derive(Debug, Error)]
@@ -162,4 +162,16 @@ pub fn invalid(field: &str, value: impl core::fmt::Display, accepted: &str) -> S
         ErrorCode::InvalidParameter
             .tag(format!("{field}: {value:?} is not accepted; accepted: {accepted}")),
     )
+}
+
+/// Converts the result of a write by the control plane. `what` names the work in the message.
+pub(super) fn written(what: &str, result: Result<BlockResult, DataError>) -> Result<(), Status> {
+    match result {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(error @ IoError::NoSpace)) => {
+            Err(Status::resource_exhausted(ErrorCode::PoolFull.tag(error)))
+        }
+        Ok(Err(error)) => Err(Status::aborted(format!("{what}: {error}; try again"))),
+        Err(error) => Err(data_status(what, &error)),
+    }
 }

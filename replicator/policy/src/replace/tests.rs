@@ -127,7 +127,8 @@ fn whichever_is_in_sync_first_is_kept() {
     assert_eq!(cluster.next(&[]), "nothing", "both are resynced");
     cluster.grow(2);
     assert_eq!(cluster.next(&[]), "remove from 3");
-    let (epoch, isr_version) = (cluster.state.volumes[&VOLUME].epoch, cluster.isr_version());
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let isr_version = cluster.isr_version();
     let add = cluster.as_in_sync(replica(3));
     let grow = Command::GrowIsr { volume: VOLUME, epoch, isr_version, add };
     assert!(matches!(cluster.apply(grow), Ok(Done::NotGrown { why: NotGrown::NotReady, .. })));
@@ -305,7 +306,8 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
     // It is being deleted.
     let mut cluster = attached(2);
     cluster.failed(2);
-    let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let instance = crate::testing::ENGINE;
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
     cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     assert_eq!(cluster.next(&[]), "nothing");
@@ -393,7 +395,8 @@ fn replicas_follow_a_changed_replica_count() {
 #[test]
 fn release_needs_no_engine_but_rebuild_does() {
     let mut cluster = attached(2);
-    let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let instance = crate::testing::ENGINE;
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
     cluster.modify(Some(3), None);
     assert_eq!(cluster.next(&[]), "rebuild on 1");
@@ -551,7 +554,8 @@ fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
         let mut cluster = Cluster::new();
         cluster.done(Command::FinalizeUpgrade { version });
         cluster.volume(&[1, 2]);
-        let (volume, instance) = (VOLUME, crate::testing::ENGINE);
+        let volume = VOLUME;
+        let instance = crate::testing::ENGINE;
         let node = NodeId(2);
         let expected_epoch = Epoch(0);
         cluster.done(Command::BeginAttach {

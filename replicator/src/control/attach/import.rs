@@ -3,20 +3,19 @@
 
 use super::internal::{COMMAND_TIMEOUT, Internal, internally};
 use crate::control::node::Node;
-use crate::control::status::data_status;
+use crate::control::status::written;
 use crate::control::{catalog, damage, keys};
 use client::api::import_request::Part;
 use client::api::{ImportRequest, Passphrases};
 use client::image::Verifier;
 use core::ops::RangeInclusive;
-use data::DataError;
 use encryption::SectorCipher;
 use engine::LostAction;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
 use metadata::{ClusterVersion, Command, Restore, WrappedKey};
 use std::sync::Arc;
 use tonic::{Status, Streaming};
-use types::{BlockOp, BlockResult, Buf, Epoch, ErrorCode, IoError, LostBlocks, VolumeId};
+use types::{BlockOp, Buf, Epoch, ErrorCode, LostBlocks, VolumeId};
 
 /// The most writes in flight.
 const WINDOW: usize = 8;
@@ -170,22 +169,11 @@ async fn mark_lost(node: &Node, volume: VolumeId, offset: u64) -> Result<(), Sta
             "a backup with lost blocks needs cluster version 3: upgrade all nodes, and run `holdfast cluster finalize`",
         )));
     }
-    written(node.data.lost(volume, offset, LostAction::Mark).await)?;
+    written("writing the image", node.data.lost(volume, offset, LostAction::Mark).await)?;
     damage::record_loss(node, volume, 0..0, &LostBlocks::at(None, &[offset])).await;
     Ok(())
 }
 
 async fn submit(node: &Node, volume: VolumeId, op: BlockOp) -> Result<(), Status> {
-    written(node.data.io(volume, op).await)
-}
-
-fn written(result: Result<BlockResult, DataError>) -> Result<(), Status> {
-    match result {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error @ IoError::NoSpace)) => {
-            Err(Status::resource_exhausted(ErrorCode::PoolFull.tag(error)))
-        }
-        Ok(Err(error)) => Err(Status::aborted(format!("writing the image: {error}"))),
-        Err(error) => Err(data_status("writing the image", &error)),
-    }
+    written("writing the image", node.data.io(volume, op).await)
 }

@@ -76,7 +76,6 @@ async fn check_detached(node: &Node) {
     loop {
         sleep(hostio::clock::until_next(INTERVAL)).await;
         let state = node.meta.state();
-        let unverified = statistics::unverified(node).await;
         let here = state.replicas_on(node.config.node);
         let in_sync = here.filter(|(record, replica)| record.isr.contains(&replica.replica));
         // A snapshot of a detached volume must not reset the position of its scrub.
@@ -85,9 +84,13 @@ async fn check_detached(node: &Node) {
         let records: BTreeMap<VolumeId, &Volume> =
             unused.map(|(record, _)| (record.volume, record)).collect();
         volumes.retain(|volume, _| records.contains_key(volume));
+        if records.is_empty() {
+            continue;
+        }
 
+        let unverified = statistics::unverified(node).await;
         for (volume, record) in records {
-            let turn = scrub_turn(volume, node.config.scrub, unix_seconds());
+            let turn = scrub_turn(volume, node.config.scrub, hostio::clock::unix_time().as_secs());
             let known = volumes.entry(volume).or_insert_with(|| Detached {
                 epoch: record.epoch,
                 since: Instant::now(),
@@ -170,10 +173,6 @@ async fn check(
 
 fn lost_regions(state: &State, record: &Volume) -> BTreeSet<u32> {
     state.lost_blocks(record).map(|run| (run.offset / REGION) as u32).collect()
-}
-
-fn unix_seconds() -> u64 {
-    std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
 }
 
 /// A number that rises once in each `interval`, at a time that depends on the volume.

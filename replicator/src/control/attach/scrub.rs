@@ -3,14 +3,14 @@
 use super::internal::{COMMAND_TIMEOUT, Internal, internally};
 use crate::control::damage;
 use crate::control::node::Node;
-use crate::control::status::data_status;
+use crate::control::status::{data_status, written};
 use core::ops::Range;
 use engine::{CompareResult, LostAction};
 use metadata::{Attachment, Command, Lifecycle};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tonic::Status;
-use types::{BlockOp, BlockResult, ErrorCode, LostBlocks, SnapshotId, VolumeId};
+use types::{BlockOp, ErrorCode, LostBlocks, SnapshotId, VolumeId};
 
 /// What a scrub does about the blocks that no replica can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,16 +103,21 @@ async fn accept(node: &Node, volume: VolumeId, lost: &[LostBlocks]) -> Result<()
     let snapshots: BTreeSet<SnapshotId> = lost.iter().filter_map(|run| run.snapshot).collect();
     node.proposer.propose(Command::AcceptLoss { volume, snapshots }, COMMAND_TIMEOUT).await?;
 
+    let what = "overwriting the lost blocks";
     let mut blocks = 0;
+    let mut regions = BTreeSet::new();
     for run in lost.iter().filter(|run| run.snapshot.is_none()) {
         for offset in run.offsets() {
-            written(node.data.lost(volume, offset, LostAction::Accept).await)?;
+            written(what, node.data.lost(volume, offset, LostAction::Accept).await)?;
             blocks += 1;
+            regions.insert((offset / types::REGION) as u32);
         }
-        // The engine counts the blocks as lost until it has checked them again.
-        let _ = node.data.recheck(volume, (run.offset / types::REGION) as u32).await;
     }
-    written(node.data.io(volume, BlockOp::Flush).await)?;
+    // The engine counts the blocks as lost until it has checked them again.
+    for region in regions {
+        let _ = node.data.recheck(volume, region).await;
+    }
+    written(what, node.data.io(volume, BlockOp::Flush).await)?;
 
     let message =
         format!("the loss was accepted, and {blocks} blocks of 4 KiB were overwritten with zeros");
@@ -120,14 +125,4 @@ async fn accept(node: &Node, volume: VolumeId, lost: &[LostBlocks]) -> Result<()
         .propose(Command::RecordAction { volume: Some(volume), message }, COMMAND_TIMEOUT)
         .await?;
     Ok(())
-}
-
-fn written(result: Result<BlockResult, data::DataError>) -> Result<(), Status> {
-    match result {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(error)) => {
-            Err(Status::aborted(format!("overwriting the lost blocks: {error}; try again")))
-        }
-        Err(error) => Err(data_status("overwriting the lost blocks", &error)),
-    }
 }

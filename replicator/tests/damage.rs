@@ -7,6 +7,7 @@ use client::api::{
     CreateVolumeRequest, ImageEnd, ReadSnapshotRequest, ReplicaStatus, RestoreBegin, Volume,
 };
 use std::os::unix::fs::FileExt;
+use std::time::Duration;
 
 const SIZE: u64 = 4 << 20;
 const BLOCK: usize = 4096;
@@ -194,4 +195,23 @@ async fn checksums_outlive_a_planned_restart_and_are_recovered_after_a_crash() {
     .await;
     corrupt(&mut cluster, 2, 2);
     assert!(attach(&one, &id).await.read(0, BLOCK).await.is_err(), "the corrupt block was served");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn detached_volume_is_scrubbed_without_a_request() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let id = create(&one, &[2]).await;
+    let disk = attach(&one, &id).await;
+    write(&disk, 3 << 20, 1).await;
+    drop(disk);
+    one.detach_volume(&id).await.unwrap();
+
+    cluster.node(2).stop().await;
+    corrupt(&mut cluster, 2, 1);
+    cluster.node(2).start_with(|config| config.scrub = Duration::from_secs(10));
+    until("the scrub has found the block", async || {
+        (losses(&one, &id).await == [(String::new(), 3 << 20)]).then_some(())
+    })
+    .await;
 }

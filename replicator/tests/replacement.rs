@@ -3,7 +3,9 @@
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
-use client::api::{ReplicaStatus, Volume};
+use client::api::{
+    CreateVolumeRequest, MoveReplicaRequest, ReadSnapshotRequest, ReplicaStatus, Volume,
+};
 
 const SIZE: u64 = 32 << 20;
 /// The shortest time that a daemon accepts.
@@ -128,4 +130,40 @@ async fn volume_is_rebuilt_although_its_attached_node_stays_down() {
     let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
     assert_eq!(disk.read(0, 4096).await.unwrap(), [0xa5; 4096]);
     assert_eq!(two.compare_replicas(&id).await.unwrap().different_blocks, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn snapshot_does_not_interrupt_an_offline_rebuild() {
+    // A target that is dead but not marked as down keeps the rebuild running.
+    let mut cluster =
+        Cluster::start_with(|settings| settings.node_timeout_seconds = Some(200)).await;
+    let one = cluster.client(1);
+    let request = CreateVolumeRequest { repl: 1, ..volume_of("v", SIZE) };
+    let id = one.create_volume(request).await.unwrap().volume_id;
+    let attached = one.attach_volume(&id, "nbd").await.unwrap();
+    let disk = nbd::Client::connect(attached.nbd_socket.as_ref(), SIZE);
+    disk.write(0, 0xa5, 4096).await.unwrap();
+    drop(disk);
+    one.detach_volume(&id).await.unwrap();
+
+    let target = if one.get_cluster().await.unwrap().leader == 2 { 3 } else { 2 };
+    cluster.node(target as usize).kill();
+    let request = MoveReplicaRequest { volume_id: id.clone(), from: 1, to: target };
+    let moving = one.move_replica(request).await.unwrap();
+    let rebuilding = until("the engine of the offline rebuild is active", async || {
+        one.get_volume(&id).await.ok().filter(|volume| volume.isr_version > moving.isr_version)
+    })
+    .await;
+    let snapshot_id = one.create_snapshot("first", &id).await.unwrap().snapshot_id;
+    assert_eq!(one.get_volume(&id).await.unwrap().epoch, rebuilding.epoch);
+
+    cluster.node(target as usize).start();
+    until("the replica has moved", async || {
+        let replicas = one.get_volume(&id).await.ok()?.replicas;
+        replicas.iter().all(|replica| replica.node != 1).then_some(())
+    })
+    .await;
+    let request = ReadSnapshotRequest { snapshot_id, regions: vec![0], ..Default::default() };
+    let mut chunks = one.for_images().read_snapshot(&request).await.unwrap();
+    assert_eq!(chunks.message().await.unwrap().unwrap().data[..4096], [0xa5; 4096]);
 }

@@ -116,6 +116,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn schedule_is_reported_as_failing_until_a_run_goes_well() {
+        use serde_json::json;
+        for (status, suspend, expected) in [
+            (json!({}), false, None),
+            (json!({ "error": "denied" }), false, Some("denied")),
+            (json!({ "error": "denied" }), true, None),
+            (json!({ "error": NO_CLAIMS }), false, None),
+            (json!({ "error": "denied", "pending": [{}] }), false, None),
+            (json!({ "error": "denied", "pending": [{}], "failed": [{}] }), false, Some("denied")),
+        ] {
+            let object = json!({ "spec": { "suspend": suspend }, "status": status });
+            let schedule = Schedule { path: String::new(), object };
+            assert_eq!(schedule.failure().as_deref(), expected, "{}", schedule.object);
+        }
+    }
+
+    #[test]
     fn cron_lines_are_in_utc_and_impossible_ones_are_refused() {
         for (line, expected) in [
             ("30 2 * * *", "1970-01-01T02:30"),

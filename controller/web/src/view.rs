@@ -139,3 +139,33 @@ fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
 fn cell(replica: &Replica) -> Cell<'_> {
     Cell { node: replica.node, status: replica.status().name(), leaving: replica.leaving }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use client::api::StalledJob;
+
+    #[test]
+    fn stalled_job_is_shown_in_the_overview_and_at_its_volume() {
+        let mut seen = Observation::default();
+        seen.cluster.stalled_jobs = vec![StalledJob {
+            kind: "move".into(),
+            subject: "shop/data".into(),
+            volume_id: "v".into(),
+            stalled_seconds: 130,
+            last_error: "bad block".into(),
+            node: 0,
+        }];
+        let verdict = health::assess(&seen);
+        let page = overview(&seen, &verdict);
+        let text = "the move of shop/data has made no progress for 2 min; last error: bad block";
+        let reasons = page["reasons"].as_array().unwrap();
+        assert!(reasons.iter().any(|reason| reason["text"] == text), "{page}");
+
+        let volume = Volume { volume_id: "v".into(), ..Volume::default() };
+        let lists = inventory(&[volume], &[], &troubles(&verdict));
+        let lists: Value = serde_json::from_slice(&lists).unwrap();
+        assert_eq!(lists["volumes"][0]["trouble"], "a job makes no progress");
+    }
+}

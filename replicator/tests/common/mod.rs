@@ -67,9 +67,15 @@ impl Node {
 
     /// Starts the daemon on its own runtime, so that [`Self::kill`] can end all its tasks at once.
     pub fn start(&mut self) {
+        self.start_with(|_| {});
+    }
+
+    /// Starts the daemon after a `change` of its configuration that the settings would not accept.
+    pub fn start_with(&mut self, change: impl FnOnce(&mut Config)) {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let (stop, stopped) = watch::channel(false);
-        let config = self.settings.clone().check().unwrap();
+        let mut config = self.settings.clone().check().unwrap();
+        change(&mut config);
         let task = runtime.spawn(async move {
             if let Err(error) = serve(config, stopped).await {
                 panic!("{error}");

@@ -177,6 +177,28 @@ async fn drain_resumes_after_interrupt_and_respects_free_space() {
     stamper.stop().unwrap().check(Path::new(&device)).unwrap();
     expect_output(&lab, "volume scrub db", 0, &[]).await;
     expect_output(&lab, "status", 0, &["7 volumes"]).await;
+
+    let device = attach(create("rotten", 8 << 20, 1, 3).await).await;
+    lose_a_block_and_accept_it(&lab, &device).await;
+}
+
+/// `device` belongs to the volume `rotten`, whose only replica is on node 3.
+async fn lose_a_block_and_accept_it(lab: &Lab, device: &str) {
+    let write = |path: &Path, bytes: &[u8], offset: usize| {
+        let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+        file.write_all_at(bytes, offset as u64).unwrap();
+        file.sync_all().unwrap();
+    };
+    let block = b"this block rots.".repeat(256);
+    write(Path::new(device), &block, 0);
+    let pool = lab.layout.pool_file(3);
+    let index = fs::read(&pool).unwrap().chunks(block.len()).position(|bytes| bytes == block);
+    write(&pool, b"rot", index.unwrap() * block.len());
+
+    expect_output(lab, "volume scrub rotten", 1, &["holdfast volume accept-loss"]).await;
+    expect_output(lab, "volume accept-loss rotten", 0, &["the loss is accepted"]).await;
+    expect_output(lab, "volume scrub rotten", 0, &[]).await;
+    expect_output(lab, "status", 0, &["8 volumes"]).await;
 }
 
 /// Prints the wall and CPU time of `holdfast status`: minimum, median and maximum of `runs` runs.

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a detached volume is left free for its next user.
 const ATTACH_DELAY: Duration = Duration::from_secs(10);
-/// The same before a scrub, which is not urgent.
+/// How long a scrub, which is not urgent, waits after the last user or check, but at most for its interval.
 const SCRUB_DELAY: Duration = Duration::from_secs(300);
 /// A scrub that is interrupted repeats at most this many bytes.
 const SCRUB_STEP: u64 = 1 << 30;
@@ -34,6 +34,8 @@ struct Detached {
     epoch: Epoch,
     /// Since when it has had that epoch.
     since: Instant,
+    /// When its last user or check ended. Snapshots do not count, or frequent ones would prevent its scrub.
+    idle_since: Instant,
     /// The last turn in which its scrub became due.
     turn: u64,
     /// Where the scrub that is due continues, in bytes.
@@ -94,6 +96,7 @@ async fn check_detached(node: &Node) {
             let known = volumes.entry(volume).or_insert_with(|| Detached {
                 epoch: record.epoch,
                 since: Instant::now(),
+                idle_since: Instant::now(),
                 turn,
                 scrub_from: None,
                 rechecked: None,
@@ -142,7 +145,8 @@ async fn check(
     if !is_responsible || known.rechecked.as_ref() == Some(&situation) {
         regions.clear();
     }
-    let is_scrub_due = known.scrub_from.is_some() && known.since.elapsed() >= SCRUB_DELAY;
+    let delay = SCRUB_DELAY.min(node.config.scrub);
+    let is_scrub_due = known.scrub_from.is_some() && known.idle_since.elapsed() >= delay;
     if !is_unverified && !is_scrub_due && regions.is_empty() {
         return Ok(());
     }
@@ -168,7 +172,9 @@ async fn check(
         }
         Ok(())
     };
-    while_detached(node, volume, work).await
+    let result = while_detached(node, volume, work).await;
+    known.idle_since = Instant::now();
+    result
 }
 
 fn lost_regions(state: &State, record: &Volume) -> BTreeSet<u32> {

@@ -67,6 +67,10 @@ impl Cluster {
                 self.done(action.command(new).unwrap());
                 format!("release from {at}")
             }
+            Action::Fence { node, .. } => {
+                self.done(action.command(new).unwrap());
+                format!("fence {node}")
+            }
             Action::RebuildOffline { node, epoch, .. } => {
                 assert_eq!(epoch, self.state.volumes[&VOLUME].epoch);
                 format!("rebuild on {node}")
@@ -123,7 +127,8 @@ fn whichever_is_in_sync_first_is_kept() {
     assert_eq!(cluster.next(&[]), "nothing", "both are resynced");
     cluster.grow(2);
     assert_eq!(cluster.next(&[]), "remove from 3");
-    let (epoch, isr_version) = (cluster.state.volumes[&VOLUME].epoch, cluster.isr_version());
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let isr_version = cluster.isr_version();
     let add = cluster.as_in_sync(replica(3));
     let grow = Command::GrowIsr { volume: VOLUME, epoch, isr_version, add };
     assert!(matches!(cluster.apply(grow), Ok(Done::NotGrown { why: NotGrown::NotReady, .. })));
@@ -251,7 +256,7 @@ fn offline_rebuild_starts_only_if_it_can_make_progress() {
     assert_eq!(cluster.next(&[4]), "remove from 3");
     assert_eq!(cluster.next(&[4]), "nothing");
 
-    // The attached node is down: the fence comes first, then the next user.
+    // The attached node is down, and has the only in-sync replica.
     let mut cluster = attached(2);
     cluster.failed(2);
     cluster.shrink(2);
@@ -276,6 +281,13 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
     // The attached node is down, so the fence comes first.
     let mut cluster = attached(2);
     cluster.mark_down(1);
+    assert_eq!(cluster.next(&[1]), "fence 1");
+    assert_eq!(cluster.next(&[1]), "nothing", "no replica is sealed yet");
+
+    // A fence would gain nothing, because no node can take another replica.
+    let mut cluster = attached(2);
+    cluster.mark_down(1);
+    cluster.mark_down(3);
     assert_eq!(cluster.next(&[1]), "nothing");
 
     // The only replica has failed, so there is no source.
@@ -294,7 +306,8 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
     // It is being deleted.
     let mut cluster = attached(2);
     cluster.failed(2);
-    let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let instance = crate::testing::ENGINE;
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
     cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
     assert_eq!(cluster.next(&[]), "nothing");
@@ -382,7 +395,8 @@ fn replicas_follow_a_changed_replica_count() {
 #[test]
 fn release_needs_no_engine_but_rebuild_does() {
     let mut cluster = attached(2);
-    let (epoch, instance) = (cluster.state.volumes[&VOLUME].epoch, crate::testing::ENGINE);
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let instance = crate::testing::ENGINE;
     cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: true });
     cluster.modify(Some(3), None);
     assert_eq!(cluster.next(&[]), "rebuild on 1");
@@ -536,13 +550,12 @@ fn replica_outside_the_allowed_topology_is_moved() {
 #[test]
 fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
     use metadata::ClusterVersion;
-    for (version, next) in
-        [(ClusterVersion::BACKUPS, "nothing"), (ClusterVersion::INTEGRITY, "rebuild on 1")]
-    {
+    for version in [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY] {
         let mut cluster = Cluster::new();
         cluster.done(Command::FinalizeUpgrade { version });
         cluster.volume(&[1, 2]);
-        let (volume, instance) = (VOLUME, crate::testing::ENGINE);
+        let volume = VOLUME;
+        let instance = crate::testing::ENGINE;
         let node = NodeId(2);
         let expected_epoch = Epoch(0);
         cluster.done(Command::BeginAttach {
@@ -555,6 +568,8 @@ fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
         cluster.mark_down(2);
         cluster.done(Command::Fence { volume, expected_epoch: Epoch(1) });
         cluster.done(Command::FenceSealed { volume, epoch: Epoch(2), replica: replica(1) });
-        assert_eq!(cluster.next(&[2]), next);
+        let is_detached = cluster.state.volumes[&VOLUME].attachment == Attachment::Detached;
+        assert_eq!(is_detached, version == ClusterVersion::INTEGRITY);
+        assert_eq!(cluster.next(&[2]), "rebuild on 1");
     }
 }

@@ -20,7 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a detached volume is left free for its next user.
 const ATTACH_DELAY: Duration = Duration::from_secs(10);
-/// The same before a scrub, which is not urgent.
+/// How long a scrub, which is not urgent, waits after the last user or check, but at most for its interval.
 const SCRUB_DELAY: Duration = Duration::from_secs(300);
 /// A scrub that is interrupted repeats at most this many bytes.
 const SCRUB_STEP: u64 = 1 << 30;
@@ -34,6 +34,8 @@ struct Detached {
     epoch: Epoch,
     /// Since when it has had that epoch.
     since: Instant,
+    /// When its last user or check ended. Snapshots do not count, or frequent ones would prevent its scrub.
+    idle_since: Instant,
     /// The last turn in which its scrub became due.
     turn: u64,
     /// Where the scrub that is due continues, in bytes.
@@ -76,7 +78,6 @@ async fn check_detached(node: &Node) {
     loop {
         sleep(hostio::clock::until_next(INTERVAL)).await;
         let state = node.meta.state();
-        let unverified = statistics::unverified(node).await;
         let here = state.replicas_on(node.config.node);
         let in_sync = here.filter(|(record, replica)| record.isr.contains(&replica.replica));
         // A snapshot of a detached volume must not reset the position of its scrub.
@@ -85,12 +86,17 @@ async fn check_detached(node: &Node) {
         let records: BTreeMap<VolumeId, &Volume> =
             unused.map(|(record, _)| (record.volume, record)).collect();
         volumes.retain(|volume, _| records.contains_key(volume));
+        if records.is_empty() {
+            continue;
+        }
 
+        let unverified = statistics::unverified(node).await;
         for (volume, record) in records {
-            let turn = scrub_turn(volume, node.config.scrub, unix_seconds());
+            let turn = scrub_turn(volume, node.config.scrub, hostio::clock::unix_time().as_secs());
             let known = volumes.entry(volume).or_insert_with(|| Detached {
                 epoch: record.epoch,
                 since: Instant::now(),
+                idle_since: Instant::now(),
                 turn,
                 scrub_from: None,
                 rechecked: None,
@@ -139,7 +145,8 @@ async fn check(
     if !is_responsible || known.rechecked.as_ref() == Some(&situation) {
         regions.clear();
     }
-    let is_scrub_due = known.scrub_from.is_some() && known.since.elapsed() >= SCRUB_DELAY;
+    let delay = SCRUB_DELAY.min(node.config.scrub);
+    let is_scrub_due = known.scrub_from.is_some() && known.idle_since.elapsed() >= delay;
     if !is_unverified && !is_scrub_due && regions.is_empty() {
         return Ok(());
     }
@@ -165,15 +172,13 @@ async fn check(
         }
         Ok(())
     };
-    while_detached(node, volume, work).await
+    let result = while_detached(node, volume, work).await;
+    known.idle_since = Instant::now();
+    result
 }
 
 fn lost_regions(state: &State, record: &Volume) -> BTreeSet<u32> {
     state.lost_blocks(record).map(|run| (run.offset / REGION) as u32).collect()
-}
-
-fn unix_seconds() -> u64 {
-    std::time::SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs())
 }
 
 /// A number that rises once in each `interval`, at a time that depends on the volume.

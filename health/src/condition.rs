@@ -114,8 +114,8 @@ conditions! {
         "Restore the affected files, or the volume, from a backup. Or run `holdfast volume \
          accept-loss VOLUME`, which overwrites the blocks with zeros.";
     ReplicasDiffer, InDanger, "in-sync replicas differ",
-        "Since the volume was attached, a scrub found different data on two replicas, both with \
-         valid checksums.",
+        "A scrub found different data on two replicas, and no checksum says which are right. This \
+         is reported until `holdfast volume scrub` finds them equal in a later attachment.",
         "Back up the data, then report this and attach an archive from `holdfast support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
         "Its node was cut off from the replicas and the leader until its I/O timeout, was fenced, or \

@@ -65,6 +65,7 @@ impl Observation {
         self.cluster
             .volumes
             .iter()
+            .chain(&self.cluster.deleted_volumes)
             .chain(&self.unbound)
             .find(|volume| volume.volume_id == volume_id)
     }

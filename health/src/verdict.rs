@@ -26,6 +26,10 @@ const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network betw
 const CHECK_AGAIN: &str = "A node still knows a leader, which may only be slow or unreachable from here. Check again, \
     and use `--timeout` to wait longer.";
 
+/// Replaces the remedy for lost blocks of deleted volumes, which no command can address.
+const DELETE_SNAPSHOTS: &str = "Restore what you still need from these snapshots into new volumes, and then delete the \
+    snapshots.";
+
 /// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reason {
@@ -119,6 +123,16 @@ pub fn assess(seen: &Observation) -> Verdict {
         let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
         if volumes.len() == 1 {
             reason.next = reason.next.replace("VOLUME", &names);
+        }
+        let deleted = seen.cluster.deleted_volumes.iter();
+        let deleted: Vec<&str> =
+            deleted.filter(|volume| volumes.contains(&volume.volume_id)).map(label).collect();
+        if condition == Condition::BlocksLost && deleted.len() == volumes.len() {
+            DELETE_SNAPSHOTS.clone_into(&mut reason.next);
+        }
+        if !deleted.is_empty() {
+            reason.text +=
+                &format!("; only snapshots are left of {}", abridged(deleted.into_iter()));
         }
         if condition == Condition::BlocksLost {
             let listed = volumes
@@ -427,8 +441,11 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
             found.entry(condition).or_default().push(id.clone());
         }
     };
-    for volume in &seen.cluster.volumes {
+    for volume in seen.cluster.volumes.iter().chain(&seen.cluster.deleted_volumes) {
         note(of_volume(seen, volume), &volume.volume_id);
+        if volume.replicas_differ {
+            note(Some(Condition::ReplicasDiffer), &volume.volume_id);
+        }
         if !volume.lost.is_empty() {
             note(Some(Condition::BlocksLost), &volume.volume_id);
         }

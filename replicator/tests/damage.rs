@@ -2,9 +2,11 @@
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
+use client::api::create_volume_request::Source;
 use client::api::import_request::Part;
 use client::api::{
-    CreateVolumeRequest, ImageEnd, ReadSnapshotRequest, ReplicaStatus, RestoreBegin, Volume,
+    CreateVolumeRequest, ImageEnd, ReadSnapshotRequest, ReplicaStatus, RestoreBegin,
+    RevertVolumeRequest, Volume,
 };
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
@@ -106,7 +108,7 @@ async fn a_lost_block_costs_only_that_block() {
 
     // A backup continues, and reports it.
     let request = ReadSnapshotRequest {
-        snapshot_id: snapshot.snapshot_id,
+        snapshot_id: snapshot.snapshot_id.clone(),
         regions: vec![0],
         bandwidth_limit: 0,
         list_lost: true,
@@ -136,13 +138,29 @@ async fn a_lost_block_costs_only_that_block() {
     one.compare_replicas(&id).await.unwrap();
     assert_eq!(losses(&one, &id).await, []);
     assert_eq!(one.get_attachment(&id).await.unwrap().unrepairable_blocks, 0);
+
+    // A clone and a revert bring the block back, which is reported before anything reads it.
+    let snapshot_id = snapshot.snapshot_id;
+    let source = Some(Source::SourceSnapshotId(snapshot_id.clone()));
+    let clone = CreateVolumeRequest { source, repl: 1, ..volume_of("clone", SIZE) };
+    let clone = one.create_volume(clone).await.unwrap().volume_id;
+    assert_eq!(losses(&one, &clone).await, [(String::new(), 4096)]);
+    drop(disk);
+    one.detach_volume(&id).await.unwrap();
+    let revert =
+        RevertVolumeRequest { volume_id: id.clone(), snapshot_id, undo_name: "undo".into() };
+    one.revert_volume(revert).await.unwrap();
+    until("the reverted volume has the loss", async || {
+        (losses(&one, &id).await == [(String::new(), 4096)]).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_restored_volume_has_the_lost_blocks_of_its_backup() {
     let cluster = Cluster::start().await;
     let one = cluster.client(1);
-    let source = Some(client::api::create_volume_request::Source::SourceBackupBytes(4096));
+    let source = Some(Source::SourceBackupBytes(4096));
     let id = one
         .create_volume(CreateVolumeRequest { source, ..volume_of("data", SIZE) })
         .await

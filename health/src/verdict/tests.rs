@@ -158,6 +158,7 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         ),
         (|s| report(s, 3).ready = false, Degraded, "n3 is not ready"),
         (|s| report(s, 1).attachments[0].waiting_writes = 1, InDanger, "waiting for free space"),
+        (|s| s.cluster.volumes[0].replicas_differ = true, InDanger, "differ"),
         (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
         (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
         (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
@@ -186,4 +187,25 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         assert_eq!(verdict.health, *health, "{words}");
         assert!(verdict.reasons.iter().any(|r| r.text.contains(words)), "{words}: {verdict:?}");
     }
+}
+
+#[test]
+fn snapshots_of_a_deleted_volume_are_assessed_too() {
+    let mut seen = healthy();
+    seen.cluster.deleted_volumes.append(&mut seen.cluster.volumes);
+    assert_eq!(assess(&seen).reasons, []);
+
+    let deleted = &mut seen.cluster.deleted_volumes[0];
+    deleted.replicas.pop();
+    deleted.lost.push(client::api::LostBlocks {
+        snapshot_id: "id".into(),
+        snapshot_name: "monday".into(),
+        offset: 4096,
+        blocks: 1,
+    });
+    let reasons = assess(&seen).reasons;
+    let conditions: Vec<Condition> = reasons.iter().map(|reason| reason.condition).collect();
+    assert_eq!(conditions, [Condition::BlocksLost, Condition::UnderReplicated]);
+    assert!(reasons[0].text.contains("at byte 4096 of snapshot monday"), "{}", reasons[0].text);
+    assert_eq!(reasons[0].next, DELETE_SNAPSHOTS);
 }

@@ -118,7 +118,9 @@ impl Link {
             Request::Discard { len, .. } | Request::WriteZeroes { len, .. } => {
                 (Kind::Write, (*len).min(2 * SMALL))
             }
-            Request::Repair { .. } | Request::MarkLost { .. } => (Kind::Write, types::BLOCK),
+            Request::Repair { .. } | Request::RepairChecksum { .. } | Request::MarkLost { .. } => {
+                (Kind::Write, types::BLOCK)
+            }
             Request::Read { len, .. }
             | Request::ReadSnapshot { len, .. }
             | Request::Check { len, .. } => (Kind::Read, u64::from(*len).min(types::MAX_IO)),

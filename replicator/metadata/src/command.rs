@@ -468,6 +468,8 @@ pub enum Command {
         checked_to: u64,
         lost: Vec<types::LostBlocks>,
     },
+    /// Sets [`crate::Losses::replicas_differ`].
+    RecordComparison { volume: VolumeId, replicas_differ: bool },
     /// Stops reporting the lost blocks of these snapshots of the volume.
     AcceptLoss { volume: VolumeId, snapshots: BTreeSet<SnapshotId> },
 }
@@ -479,7 +481,9 @@ impl Command {
     pub const fn since(&self) -> ClusterVersion {
         match self {
             Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
-            Self::RecordLoss { .. } | Self::AcceptLoss { .. } => ClusterVersion::INTEGRITY,
+            Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
+                ClusterVersion::INTEGRITY
+            }
             _ => ClusterVersion::FIRST,
         }
     }

@@ -120,6 +120,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         group_exclusive: volume.constraints.exclusive,
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         lost: state.lost_blocks(volume).map(|run| lost_blocks(state, run)).collect(),
+        replicas_differ: volume.losses.replicas_differ,
         importing: volume.is_importing(),
         backup_unix_ms: volume.backups.unwrap_or_default().last_unix_ms,
         backup_due_unix_ms: volume.backups.unwrap_or_default().due_unix_ms,

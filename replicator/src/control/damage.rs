@@ -11,7 +11,7 @@ use types::{ErrorCode, LostBlocks, VolumeId};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The notice for `event`, if it is about damage other than a loss. The text has no counts, so that a
+/// The notice for `event`, if it is about a repair. The text has no counts, so that a
 /// steadily failing disk is deduplicated to one notice in ten minutes. The counts are in the node's events
 /// and metrics.
 pub(super) fn notice(event: &DataEvent) -> Option<Notice> {
@@ -21,11 +21,6 @@ pub(super) fn notice(event: &DataEvent) -> Option<Notice> {
             ErrorCode::BlocksRepaired.name(),
             "Unreadable or corrupt blocks on one replica were rewritten from another; no data was lost. \
              If this recurs, a disk is failing: `holdfast events` names the replica",
-        )),
-        DataEvent::ReplicasDiffer { volume, .. } => Some(warning(
-            *volume,
-            "ReplicasDiffer",
-            "The replicas differ in some blocks, and no checksum identifies the correct one. Have the application check its data",
         )),
         _ => None,
     }
@@ -54,11 +49,12 @@ pub(super) async fn record_loss(
     let state = node.meta.state();
     let Some(record) = state.volumes.get(&volume) else { return };
     let losses = state.losses_after(record, &checked, lost);
-    if losses.blocks.iter().eq(state.lost_blocks(record)) {
+    if losses == state.losses_after(record, &(0..0), &[]) {
         return;
     }
 
-    let mut new = losses.blocks.difference(&record.losses.blocks);
+    let mut new =
+        losses.blocks.difference(&record.losses.blocks).filter(|run| !losses.is_accepted(run));
     if let Some(first) = new.next() {
         let place = match first.snapshot.and_then(|snapshot| state.snapshots.get(&snapshot)) {
             Some(snapshot) => format!("snapshot {}", snapshot.name),
@@ -91,5 +87,34 @@ pub(super) async fn record_loss(
     };
     if let Err(error) = node.proposer.propose(command, COMMAND_TIMEOUT).await {
         tracing::warn!(%volume, %error, "cannot record the lost blocks");
+    }
+}
+
+/// Reports that the in-sync replicas of a volume differ in this many blocks of 64 KiB. Zero ends the report,
+/// and must be the result for the whole volume.
+pub(super) async fn record_comparison(node: &Node, volume: VolumeId, blocks: u64) {
+    let state = node.meta.state();
+    let Some(record) = state.volumes.get(&volume) else { return };
+    let replicas_differ = blocks > 0;
+    if replicas_differ {
+        let message = format!(
+            "in-sync replicas differ in {blocks} blocks of 64 KiB, and no checksum identifies \
+             the correct data"
+        );
+        node.events.local(EventKind::ReplicasDiffer, Some(volume), Some(record.epoch), &message);
+        node.events.report(warning(
+            volume,
+            "ReplicasDiffer",
+            "The replicas differ in some blocks, and no checksum identifies the correct one. \
+             Have the application check its data",
+        ));
+    }
+    if replicas_differ == record.losses.replicas_differ || state.version < ClusterVersion::INTEGRITY
+    {
+        return;
+    }
+    let command = Command::RecordComparison { volume, replicas_differ };
+    if let Err(error) = node.proposer.propose(command, COMMAND_TIMEOUT).await {
+        tracing::warn!(%volume, %error, "cannot record the comparison of the replicas");
     }
 }

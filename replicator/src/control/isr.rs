@@ -71,12 +71,9 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 });
             }
             DataEvent::ReplicasDiffer { volume, blocks } => {
-                let epoch = node.meta.state().volumes.get(&volume).map(|record| record.epoch);
-                let message = format!(
-                    "in-sync replicas differ in {blocks} blocks of 64 KiB, and no checksum \
-                     identifies the correct data"
-                );
-                node.events.local(EventKind::ReplicasDiffer, Some(volume), epoch, &message);
+                tokio::spawn(async move {
+                    super::damage::record_comparison(&node, volume, blocks).await
+                });
             }
             DataEvent::LinkDead { volume, epoch, left } => {
                 tracing::warn!(node = %node.config.node, %volume, %epoch, left, "a kernel device lost a connection");

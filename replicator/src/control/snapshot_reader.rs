@@ -5,7 +5,7 @@ use super::damage;
 use super::data_stream::DataStream;
 use super::node::Node;
 use core::time::Duration;
-use metadata::{Replica, Snapshot, SnapshotState};
+use metadata::{ClusterVersion, Replica, Snapshot, SnapshotState};
 use policy::snapshot::readable_replicas;
 use std::collections::BTreeMap;
 use std::io;
@@ -27,6 +27,8 @@ pub(super) struct SnapshotReader<'n> {
     node: &'n Node,
     snapshot: SnapshotId,
     sessions: BTreeMap<ReplicaId, Session>,
+    /// The answers of [`Self::is_verified`].
+    verified: BTreeMap<ReplicaId, bool>,
     /// The node that answered last, or at first this one.
     preferred: NodeId,
     /// Whether applications were using the pool that answered last.
@@ -39,6 +41,7 @@ impl<'n> SnapshotReader<'n> {
             node,
             snapshot,
             sessions: BTreeMap::new(),
+            verified: BTreeMap::new(),
             preferred: node.config.node,
             is_pool_in_use: false,
         }
@@ -128,6 +131,7 @@ impl<'n> SnapshotReader<'n> {
             let mut replicas: Vec<Replica> =
                 readable_replicas(&self.node.meta.state(), &record).copied().collect();
             replicas.sort_by_key(|replica| replica.node != self.preferred);
+            self.prefer_verified(record.volume, &mut replicas).await;
             let mut unreadable = 0;
             for replica in &replicas {
                 let reply = timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request));
@@ -155,6 +159,34 @@ impl<'n> SnapshotReader<'n> {
             }
             sleep(RETRY_BACKOFF).await;
         }
+    }
+
+    /// Moves a replica with trusted checksums to the front. A snapshot that was taken soon after a crash has
+    /// unverified blocks, and a backup would keep their bit rot.
+    async fn prefer_verified(&mut self, volume: VolumeId, replicas: &mut [Replica]) {
+        // Release 0.3.0 does not know the request.
+        if replicas.len() < 2 || self.node.meta.state().version < ClusterVersion::INTEGRITY {
+            return;
+        }
+        for _ in 0..replicas.len() {
+            if self.is_verified(volume, &replicas[0]).await {
+                return;
+            }
+            replicas.rotate_left(1);
+        }
+    }
+
+    /// Whether the replica had no unverified region when it was first asked.
+    async fn is_verified(&mut self, volume: VolumeId, replica: &Replica) -> bool {
+        if let Some(known) = self.verified.get(&replica.replica) {
+            return *known;
+        }
+        let request = Request::Unverified { first: 0 };
+        let reply = timeout(REPLY_TIMEOUT, self.exchange(volume, replica, &request)).await;
+        let is_verified =
+            matches!(reply, Ok(Ok(Reply::Regions { regions, .. })) if regions.is_empty());
+        self.verified.insert(replica.replica, is_verified);
+        is_verified
     }
 
     /// A session is kept only after its reply, so a late reply never answers another request.

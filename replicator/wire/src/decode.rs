@@ -328,6 +328,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
         kind::CHANGED | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
+        kind::REPAIR_CHECKSUM => ("16", |len| len == SNAPSHOT_LEN),
         kind::REPAIR => ("4112", |len| len == types::BLOCK as usize + SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
         kind::SNAPSHOT | kind::REVERT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
@@ -357,7 +358,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::UNVERIFIED => {
+        kind::SEAL..=kind::REPAIR_CHECKSUM => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -460,6 +461,11 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             snapshot: flagged(0, types::BLOCK as usize),
             offset: fields.a,
             data: payload.slice(0..types::BLOCK as usize),
+        },
+        kind::REPAIR_CHECKSUM => Request::RepairChecksum {
+            snapshot: flagged(0, 0),
+            offset: fields.a,
+            crc: narrow("checksum", fields.b)?,
         },
         kind::MARK_LOST => Request::MarkLost { offset: fields.a, era },
         kind::UNVERIFIED => Request::Unverified { first: narrow("first region", fields.b)? },

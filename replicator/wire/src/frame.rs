@@ -77,6 +77,7 @@ pub(crate) mod kind {
     pub const REPAIR: u8 = 26;
     pub const MARK_LOST: u8 = 27;
     pub const UNVERIFIED: u8 = 28;
+    pub const REPAIR_CHECKSUM: u8 = 29;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -358,6 +359,17 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             let payload = [data.as_slice(), snapshot.unwrap_or_default().as_bytes()].concat();
             let small = u8::from(snapshot.is_some());
             (Fields { kind: kind::REPAIR, small, a: *offset, ..none }, Some(Buf::copy_of(&payload)))
+        }
+        Request::RepairChecksum { snapshot, offset, crc } => {
+            let small = u8::from(snapshot.is_some());
+            let fields = Fields {
+                kind: kind::REPAIR_CHECKSUM,
+                small,
+                a: *offset,
+                b: u64::from(*crc),
+                ..none
+            };
+            (fields, Some(Buf::copy_of(snapshot.unwrap_or_default().as_bytes())))
         }
         Request::MarkLost { offset, era } => {
             (Fields { kind: kind::MARK_LOST, a: *offset, era: era.0, ..none }, None)

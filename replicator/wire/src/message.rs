@@ -181,6 +181,9 @@ pub enum Request {
     /// It does nothing if the block is verified, and is refused if `data` contradicts a trusted checksum.
     /// It therefore changes no content, and belongs to no era.
     Repair { snapshot: Option<SnapshotId>, offset: u64, data: Buf },
+    /// Gives an unverified block the checksum that another replica has for it. It does nothing to any
+    /// other block.
+    RepairChecksum { snapshot: Option<SnapshotId>, offset: u64, crc: u32 },
     /// Like a write of one block, after which reads of that block fail until it is overwritten.
     MarkLost { offset: u64, era: Era },
     /// Lists the regions that have had no [`Request::Check`] since a crash made their checksums unknown.

@@ -101,7 +101,8 @@ async fn crash_does_not_hide_bit_rot(lab: &TestLab, id: &str, device: &Path) {
     const BYTE: u8 = 0x6b;
     let offset = SIZE - 4096;
     let mut options = std::fs::File::options();
-    let file = options.read(true).write(true).custom_flags(nix::libc::O_DIRECT).open(device).unwrap();
+    let file =
+        options.read(true).write(true).custom_flags(nix::libc::O_DIRECT).open(device).unwrap();
     let mut block = types::BufMut::copy_of(&[BYTE; 4096]);
     // Only an overwrite leaves no trace in the journal.
     for _ in 0..2 {
@@ -114,7 +115,9 @@ async fn crash_does_not_hide_bit_rot(lab: &TestLab, id: &str, device: &Path) {
     file.read_exact_at(block.as_mut_slice(), offset).unwrap();
     assert!(block.as_slice() == [BYTE; 4096], "the damaged block was served");
     let first = lab.local_client(1).unwrap();
-    eventually("the takeover ends", async || Ok(first.attach_volume(id, "").await.is_ok())).await.unwrap();
+    eventually("the takeover ends", async || Ok(first.attach_volume(id, "").await.is_ok()))
+        .await
+        .unwrap();
 }
 
 /// Whether `device` still belongs to volume `id`. Another lab may have reused its name.

@@ -45,6 +45,7 @@ fn frames() -> Vec<Frame> {
             offset: 8192,
             data: Buf::zeroed(4096),
         },
+        Request::RepairChecksum { snapshot: None, offset: 8192, crc: 7 },
         Request::MarkLost { offset: 8192, era: Era(3) },
         Request::Unverified { first: 7 },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },

@@ -190,6 +190,20 @@ fn trusted_replica_decides_after_the_restart_of_another() {
 }
 
 #[test]
+fn checksum_of_a_damaged_block_decides_about_an_unverified_one() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    world.replicas[0].unverified.insert(0);
+    world.replicas[0].blocks.insert(5, (1_000_000, 1_000_000));
+    world.replicas[1].rot(5);
+    assert_eq!(world.compare(slot).unwrap().lost, [lost(None, 5)]);
+    let read = world.read(slot, 5);
+    world.run(ms(100));
+    assert_eq!(world.result(read), Some(Err(IoError::Io)));
+}
+
+#[test]
 fn attach_after_a_crash_prefers_the_source_with_trusted_checksums() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 5, 1, true);

@@ -90,6 +90,19 @@ impl Replica {
         Reply::Blocks(if all_shared { Vec::new() } else { states })
     }
 
+    /// Only the head can be unverified here.
+    pub(super) fn repair_checksum(
+        &mut self,
+        snapshot: Option<SnapshotId>,
+        block: u64,
+        crc: u32,
+    ) -> Reply {
+        if matches!(self.state(snapshot, block), Block::Unverified(found) if found.crc != crc) {
+            self.blocks.insert(block, (LOST, LOST));
+        }
+        Reply::Done
+    }
+
     pub(super) fn repair(&mut self, snapshot: Option<SnapshotId>, block: u64, value: u64) -> Reply {
         match self.state(snapshot, block) {
             Block::Verified(_) => return Reply::Done,

@@ -265,6 +265,9 @@ impl Replica {
             Request::Repair { snapshot, offset, data } => {
                 self.repair(*snapshot, offset / BLOCK, value_at(data, 0))
             }
+            Request::RepairChecksum { snapshot, offset, crc } => {
+                self.repair_checksum(*snapshot, offset / BLOCK, *crc)
+            }
             Request::Unverified { first } => {
                 // One per page, to exercise paging.
                 let mut regions = self.unverified.range(first..).copied();

@@ -154,6 +154,9 @@ impl Change {
             Command::RecordLoss { volume, checked_from, checked_to, lost } => {
                 self.record_loss(state, *volume, &(*checked_from..*checked_to), lost)
             }
+            Command::RecordComparison { volume, replicas_differ } => {
+                self.record_comparison(state, *volume, *replicas_differ)
+            }
             Command::AcceptLoss { volume, snapshots } => {
                 self.accept_loss(state, *volume, snapshots)
             }

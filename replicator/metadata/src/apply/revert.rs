@@ -111,8 +111,9 @@ impl Change {
         let Attachment::Attached { node, .. } = found.attachment else {
             return Err(wrong_state(found, "attached"));
         };
+        let losses = state.losses_after_revert(found, &revert);
         let revert = Some(Revert { done: Some(epoch), ..revert });
-        self.put_volume(state, Volume { revert, last_written: epoch, ..found.clone() });
+        self.put_volume(state, Volume { revert, losses, last_written: epoch, ..found.clone() });
         let message = format!("reverted to snapshot {to}");
         self.event(state, EventKind::VolumeReverted, Some((volume, epoch)), Some(node), message);
         OK

@@ -227,6 +227,7 @@ impl Change {
         if let Some(key) = key {
             self.put_key(state, volume, key);
         }
+        let losses = state.inherited_losses(spec.source);
         self.put_volume(
             state,
             Volume {
@@ -263,7 +264,7 @@ impl Change {
                 revert: None,
                 backups: None,
                 restore: None,
-                losses: crate::Losses::default(),
+                losses,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
-use types::{Epoch, REGION, ReplicaId, VolumeId};
+use types::{Epoch, REGION, ReplicaId, SnapshotId, VolumeId};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How often the losses of an attached volume are checked. Reading a bad sector can take seconds.
@@ -40,8 +40,8 @@ struct Detached {
     turn: u64,
     /// Where the scrub that is due continues, in bytes.
     scrub_from: Option<u64>,
-    /// The available in-sync replicas and the last written epoch, when its losses were last checked.
-    rechecked: Option<(BTreeSet<ReplicaId>, Epoch)>,
+    /// The ISR, the last written epoch and the snapshots, when its losses were last checked.
+    rechecked: Option<(BTreeSet<ReplicaId>, Epoch, Vec<SnapshotId>)>,
 }
 
 /// Runs forever.
@@ -140,7 +140,8 @@ async fn check(
         known.scrub_from = None;
     }
 
-    let situation = (record.isr.clone(), record.last_written);
+    let snapshots = state.snapshots_of(volume).map(|record| record.snapshot).collect();
+    let situation = (record.isr.clone(), record.last_written, snapshots);
     let mut regions = lost_regions(&state, record);
     if !is_responsible || known.rechecked.as_ref() == Some(&situation) {
         regions.clear();

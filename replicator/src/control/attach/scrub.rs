@@ -89,12 +89,16 @@ pub(super) async fn compare(
 ) -> Result<CompareResult, Status> {
     let compared = node.data.compare(volume, bytes.clone()).await;
     let result = compared.map_err(|error| data_status("comparing replicas", &error))?;
-    if on_loss == OnLoss::Accept && !result.lost.is_empty() {
-        accept(node, volume, &result.lost).await?;
-        damage::record_loss(node, volume, bytes, &[]).await;
-    } else {
-        damage::record_loss(node, volume, bytes, &result.lost).await;
+    let size = node.meta.state().volumes.get(&volume).map_or(u64::MAX, |record| record.size);
+    if result.different > 0 || result.bytes >= size {
+        damage::record_comparison(node, volume, result.different).await;
     }
+    let mut lost = result.lost.clone();
+    if on_loss == OnLoss::Accept && !lost.is_empty() {
+        accept(node, volume, &lost).await?;
+        lost.retain(|run| run.snapshot.is_some());
+    }
+    damage::record_loss(node, volume, bytes, &lost).await;
     Ok(result)
 }
 

@@ -259,6 +259,11 @@ impl Device {
         path: PathBuf,
         instance: EngineInstance,
     ) -> Result<(), Status> {
+        self.engines = BTreeSet::from([instance]);
+        if self.write_back_log.is_none() {
+            // An fd store that did not respond may still have the log of an earlier engine.
+            self.note(host, path.clone()).await;
+        }
         self.log_write_back(host, instance).await?;
         self.serve_nbd(host).await?;
         if let Some(nbd) = &mut self.nbd {
@@ -270,7 +275,6 @@ impl Device {
         if let Some(fuse) = self.fuse.clone() {
             self.resume_fuse_loop(host, path, fuse).await?;
         }
-        self.engines = BTreeSet::from([instance]);
         self.hand_over(host).await;
         Ok(())
     }

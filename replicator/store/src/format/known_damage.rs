@@ -38,3 +38,12 @@ pub(crate) fn encode(entries: &[KnownDamage], spare: &mut [u32]) {
         words.copy_from_slice(&[IN_USE | u32::from(entry.index), entry.expected, entry.found]);
     }
 }
+
+/// The word of the block with this `index`, if `entries` list its content, which has this CRC.
+pub(crate) fn expected(
+    mut entries: impl Iterator<Item = KnownDamage>,
+    index: u16,
+    crc: u32,
+) -> Option<u32> {
+    entries.find(|entry| entry.index == index && entry.found == crc).map(|entry| entry.expected)
+}

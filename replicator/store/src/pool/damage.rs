@@ -40,6 +40,11 @@ impl Pool {
         self.ios.write(Io::Repair { op, index, offset, crc }, offset, data)
     }
 
+    /// Sets the unknown checksum of the block at this pool offset.
+    pub(crate) fn repair_checksum(&mut self, index: ReplicaIndex, offset: u64, crc: u32) {
+        self.checksums.repaired(index, offset, crc);
+    }
+
     /// Like [`Self::write`], with the marker of a lost block as data.
     pub(crate) fn write_lost(
         &mut self,

@@ -157,7 +157,12 @@ impl Pool {
             present.holes(words.len()).for_each(|hole| words[hole] = ZEROS_CRC);
         }
         let span = (layout.extent_offset(to) + within, data.len() as u64);
-        self.checksums.set(Owner::Merges, span, words.into_iter().skip((within / BLOCK) as usize));
+        let words = &words[(within / BLOCK) as usize..];
+        self.checksums.set(Owner::Merges, span, words.iter().copied());
+        if let Some(base) = redirect.base {
+            let from = layout.extent_offset(base) + within;
+            self.checksums.carry_damage(from, span.0, data.as_slice(), words);
+        }
         self.space.pin(layout.span(to));
         self.ios.write(Io::MergeWrite { extent, to }, span.0, data)
     }

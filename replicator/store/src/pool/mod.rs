@@ -146,7 +146,7 @@ impl Pool {
 
     /// See [`crate::Store::verifies`].
     pub(crate) fn verifies(&self, offset: u64, read: impl FnMut(u64) -> Option<Buf>) -> bool {
-        self.checksums.look_up((offset, BLOCK), read).iter().all(Option::is_some)
+        self.checksums.look_up((offset, BLOCK), None, read).iter().all(Option::is_some)
     }
 
     pub(crate) fn unverified(&self) -> &Unverified {
@@ -173,7 +173,12 @@ impl Pool {
     pub(crate) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
         let (record, freed) = self.journal.commit(index, change);
         match change {
-            Change::Create { .. } => self.syncs.add_replica(index),
+            Change::Create { source, size, .. } => {
+                self.syncs.add_replica(index);
+                if let Some((source, _)) = source {
+                    self.unverified.inherit(index, *size, *source);
+                }
+            }
             Change::Delete => {
                 self.checksums.remove_replica(index);
                 self.syncs.remove_replica(index);

@@ -31,8 +31,7 @@ impl Unverified {
                 if stamp > replica.attrs().last_closed
                     && versions.mapped(None, extents).next().is_some()
                 {
-                    let words = all.0.entry(index).or_default();
-                    *words.entry(region / BITS).or_default() |= 1 << (region % BITS);
+                    all.insert(index, region);
                 }
             }
         }
@@ -59,6 +58,19 @@ impl Unverified {
             let regions: u64 = words.values().map(|bits| u64::from(bits.count_ones())).sum();
             (*index, regions * REGION)
         })
+    }
+
+    fn insert(&mut self, index: ReplicaIndex, region: u32) {
+        let words = self.0.entry(index).or_default();
+        *words.entry(region / BITS).or_default() |= 1 << (region % BITS);
+    }
+
+    /// A new clone of `size` bytes may share the unverified blocks of its source.
+    pub(super) fn inherit(&mut self, clone: ReplicaIndex, size: u64, source: ReplicaIndex) {
+        let shared = self.regions(source, 0).filter(|region| u64::from(*region) * REGION < size);
+        for region in shared.collect::<Vec<_>>() {
+            self.insert(clone, region);
+        }
     }
 
     pub(super) fn remove(&mut self, index: ReplicaIndex, Region(region): Region) {

@@ -208,9 +208,9 @@ impl<'a> OfflinePool<'a> {
 
     fn chunk(&mut self, offset: u64, (start, len): (u64, u64)) -> Chunk {
         let Self { disk, state, secret, contested, checksums, .. } = self;
-        let checksums = checksums
-            .look_up((start, len), |at| disk::read(disk, at, BLOCK).ok().map(BufMut::freeze));
         let (mut data, unreadable) = disk::read_blocks(disk, start, len);
+        let read_page = |at| disk::read(disk, at, BLOCK).ok().map(BufMut::freeze);
+        let checksums = checksums.look_up((start, len), Some(data.as_slice()), read_page);
         let (mut damaged, mut unverified) = (Vec::new(), 0);
         for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {
             let at = start + index * BLOCK;

@@ -31,7 +31,7 @@ use wire::{Reply, Request, SyncPoint, WireError};
 use self::dirty::DirtyBitmaps;
 use self::flush::Flushes;
 use self::merge::Merges;
-use self::op::{Content, Op, OpKind, Scope};
+use self::op::{Content, Op, OpKind, Replacement, Scope};
 use self::sessions::{Caller, Sessions};
 use self::shutdown::ShutdownProgress;
 use self::streams::Streams;
@@ -153,8 +153,17 @@ impl Service {
                 let scope = Scope { snapshot, base, offset, len: len.into(), trust };
                 check::begin(pool, sessions, caller, scope, out)?
             }
-            Request::Repair { snapshot, offset, data } => {
-                repair::begin(pool, sessions, caller, (snapshot, offset), data, out)?
+            Request::Repair { snapshot, offset, data } => repair::begin(
+                pool,
+                sessions,
+                caller,
+                (snapshot, offset),
+                Replacement::Data(data),
+                out,
+            )?,
+            Request::RepairChecksum { snapshot, offset, crc } => {
+                let checksum = Replacement::Checksum(crc);
+                repair::begin(pool, sessions, caller, (snapshot, offset), checksum, out)?
             }
             Request::Unverified { first } => {
                 sessions.reply(pool, caller, query::unverified(pool, caller.replica, first), out)

@@ -77,9 +77,16 @@ pub(super) struct Check {
 pub(super) struct Repair {
     pub(super) snapshot: Option<SnapshotId>,
     pub(super) offset: u64,
-    pub(super) data: Buf,
+    pub(super) replacement: Replacement,
     /// The pool offset of the block, once it is being read.
     pub(super) stored: Option<u64>,
+}
+
+/// What a repair has got from another replica.
+#[derive(Clone, Debug)]
+pub(super) enum Replacement {
+    Data(Buf),
+    Checksum(u32),
 }
 
 /// What a write stores.

@@ -11,7 +11,7 @@
 use types::{BLOCK, Buf, EngineInstance, SnapshotId, crc32c, in_bounds};
 use wire::{Block, Reply, WireError};
 
-use super::op::{OpKind, Repair};
+use super::op::{OpKind, Repair, Replacement};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::Output;
 use crate::format::layout::ReplicaIndex;
@@ -34,11 +34,13 @@ pub(super) fn begin(
     sessions: &mut Sessions,
     caller: &Caller,
     (snapshot, offset): (Option<SnapshotId>, u64),
-    data: Buf,
+    replacement: Replacement,
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let (_, size) = pool.state()[caller.replica].version(snapshot).ok_or(WireError::NoSnapshot)?;
-    if data.len() as u64 != BLOCK || !in_bounds(offset, BLOCK, size) {
+    let has_wrong_length =
+        matches!(&replacement, Replacement::Data(data) if data.len() as u64 != BLOCK);
+    if has_wrong_length || !in_bounds(offset, BLOCK, size) {
         return Err(invalid("offset or length of a repair"));
     }
     // The repair of an aborted check may have been overtaken on its way here.
@@ -49,8 +51,8 @@ pub(super) fn begin(
         sessions.reply(pool, caller, Reply::Done, out);
         return Ok(());
     }
-    let key =
-        sessions.begin(caller, OpKind::Repair(Repair { snapshot, offset, data, stored: None }));
+    let key = sessions
+        .begin(caller, OpKind::Repair(Repair { snapshot, offset, replacement, stored: None }));
     if snapshot.is_none() {
         sessions.protect_repair(key, caller.replica, offset);
     }
@@ -89,10 +91,21 @@ pub(super) fn read_ended(
     let Some(op) = sessions.op(key) else { return };
     let OpKind::Repair(repair) = op.kind() else { return };
     let index = op.replica();
-    let Repair { snapshot, offset, data, stored: Some(stored) } = repair.clone() else { return };
+    let Repair { snapshot, offset, replacement, stored: Some(stored) } = repair.clone() else {
+        return;
+    };
 
     // If a merge or a revert has moved the block, the engine's next check shows whether it is still bad.
     let has_moved = locate(pool, index, snapshot, offset) != Some(stored);
+    let data = match replacement {
+        Replacement::Data(data) => data,
+        Replacement::Checksum(crc) => {
+            if !has_moved && matches!(found, Block::Unverified(_)) {
+                pool.repair_checksum(index, stored, crc);
+            }
+            return sessions.finish(pool, key, Reply::Done, out);
+        }
+    };
     let only_checksum_is_wrong = old.is_some_and(|old| old.as_slice() == data.as_slice());
     let reply = match found {
         _ if has_moved => Reply::Done,

@@ -27,6 +27,19 @@ fn snapshot(node: &mut Node, session: SessionId, n: u8) {
     assert_eq!(node.ask(session, Request::Snapshot { snapshot: id(n), size: SIZE }), Reply::Done);
 }
 
+/// Creates replica 2.
+fn clone_first_snapshot(node: &mut Node) {
+    let clone = Admin::CloneReplica {
+        volume: volume(2),
+        replica: replica(2),
+        incarnation: incarnation(2),
+        size: SIZE,
+        source: replica(1),
+        snapshot: id(1),
+    };
+    node.admin(clone).unwrap();
+}
+
 fn stored(node: &Node, snapshot: Option<SnapshotId>, block: u64) -> u64 {
     node.store.locate(replica(1), snapshot, block * BLOCK).unwrap().unwrap().offset
 }
@@ -99,15 +112,7 @@ fn a_check_names_each_corrupt_or_unreadable_block() {
 fn one_repair_serves_the_volume_its_snapshot_and_a_clone_and_takes_no_space() {
     let (mut node, session) = written();
     snapshot(&mut node, session, 1);
-    let clone = Admin::CloneReplica {
-        volume: volume(2),
-        replica: replica(2),
-        incarnation: incarnation(2),
-        size: SIZE,
-        source: replica(1),
-        snapshot: id(1),
-    };
-    node.admin(clone).unwrap();
+    clone_first_snapshot(&mut node);
     let (of_clone, _) = node.attach(2, 1, Role::Engine);
     corrupt(&mut node, None, 1);
     let free = node.store.stats().free;
@@ -238,6 +243,61 @@ fn damage_that_was_found_stays_known_through_crashes_until_its_block_is_written(
         assert_eq!(node.ask(session, repair(None, 0, 1)), Reply::Done);
         assert_eq!(check(&mut node, session, request(None, None, false)), "vvvv");
     }
+}
+
+#[test]
+fn damage_that_a_merge_has_copied_stays_known_through_a_crash() {
+    let (mut node, session) = written();
+    snapshot(&mut node, session, 1);
+    corrupt(&mut node, None, 1);
+    assert_eq!(node.write(session, 0, filled(BLOCK, 2), 1), Reply::Done);
+    node.merge();
+    assert_ne!(stored(&node, None, 1), stored(&node, Some(id(1)), 1));
+
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert!(is_unreadable(&mut node, session, 1));
+}
+
+#[test]
+fn a_block_that_is_overwritten_with_its_damaged_content_is_intact_after_a_crash() {
+    let (mut node, session) = written();
+    let offset = stored(&node, None, 1);
+    node.disk.persist();
+    node.disk.bytes(offset, BLOCK as _).fill(7);
+    assert!(is_unreadable(&mut node, session, 1));
+    assert_eq!(node.write(session, BLOCK, filled(BLOCK, 7), 1), Reply::Done);
+
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(node.read(session, BLOCK, BLOCK as u32), filled(BLOCK, 7));
+}
+
+#[test]
+fn only_an_unverified_block_takes_the_checksum_of_another_replica() {
+    let (mut node, _) = written();
+    corrupt(&mut node, None, 1);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    let right = crc32c(filled(BLOCK, 1).as_slice());
+    for (block, crc) in [(0, right), (1, right), (0, right + 1)] {
+        let repair = Request::RepairChecksum { snapshot: None, offset: block * BLOCK, crc };
+        assert_eq!(node.ask(session, repair), Reply::Done);
+    }
+    assert_eq!(check(&mut node, session, request(None, None, false)), "vDuu");
+}
+
+#[test]
+fn clones_and_readers_learn_that_a_snapshot_has_unverified_blocks() {
+    let mut node = written().0.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    snapshot(&mut node, session, 1);
+    clone_first_snapshot(&mut node);
+    assert!(node.attach(2, 1, Role::Engine).1.unverified);
+
+    let reader = node.session(Node::hello(1, 0, Role::Reader)).unwrap();
+    let listed = node.ask(reader, Request::Unverified { first: 0 });
+    assert_eq!(listed, Reply::Regions { regions: vec![0], next: None });
 }
 
 #[test]

@@ -244,6 +244,7 @@ fn checks_and_repairs_decode() {
         Request::Check { snapshot, base: None, offset: 0, len: 1 << 20, trust: false },
         Request::Repair { snapshot, offset: 8192, data: Buf::copy_of(&[7; 4096]) },
         Request::Repair { snapshot: None, offset: 0, data: Buf::zeroed(4096) },
+        Request::RepairChecksum { snapshot, offset: 8192, crc: u32::MAX },
         Request::MarkLost { offset: 8192, era: Era(3) },
         Request::Unverified { first: 7 },
     ];

@@ -15,10 +15,19 @@ pub(super) struct Repair {
     pub targets: Mask,
 }
 
+/// A block that is unverified on `targets`, while only a member that has lost it knows its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ChecksumRepair {
+    pub block: usize,
+    pub crc: u32,
+    pub targets: Mask,
+}
+
 /// What the reports show. Blocks are counted from the start of the region.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
     pub repairs: Vec<Repair>,
+    pub checksums: Vec<ChecksumRepair>,
     /// The blocks that no member can read.
     pub lost: Vec<usize>,
     /// The blocks that differ, while no checksum says which content is right.
@@ -43,24 +52,27 @@ pub(super) fn judge(reports: &[Report]) -> Findings {
             findings.lost.push(block);
             continue;
         };
-        // A crash may have hidden the very damage that another member still knows about.
-        let is_doubted = states().any(|(_, state)| match state {
-            Block::Damaged { expected } => expected.is_some_and(|crc| crc != digest.crc),
-            state => state == Block::Lost,
-        });
-        let is_certain =
-            candidates.all(|(_, other)| other == digest) && (is_any_verified || !is_doubted);
-
+        let mut unverified = Mask::default();
         let mut targets = Mask::default();
+        let mut expected = None;
         for (member, state) in states() {
-            if let Block::Unverified(_) = state {
-                findings.unverified.add(member);
+            match state {
+                Block::Unverified(_) => unverified.add(member),
+                Block::Damaged { expected: Some(crc) } => expected = Some(crc),
+                _ => {}
             }
             if state.digest() != Some(digest) {
                 targets.add(member);
             }
         }
-        if !is_certain {
+        findings.unverified = findings.unverified.with(unverified);
+        let is_unanimous = candidates.all(|(_, other)| other == digest);
+        let is_confirmed = is_any_verified || (is_unanimous && expected == Some(digest.crc));
+        // A crash may have hidden the very damage that another member still knows about.
+        let is_doubted = !is_confirmed && states().any(|(_, state)| state == Block::Lost);
+        if let Some(crc) = expected.filter(|_| !is_confirmed) {
+            findings.checksums.push(ChecksumRepair { block, crc, targets: unverified });
+        } else if is_doubted || !is_unanimous {
             findings.different.push(block);
         } else if !targets.is_empty() {
             findings.repairs.push(Repair { block, source, digest, targets });
@@ -92,7 +104,7 @@ mod tests {
             (&[Verified(A), Verified(B), DAMAGED], "different"),
             (&[Unverified(A), Unverified(B)], "different"),
             (&[Unverified(A), Lost], "different"),
-            (&[Unverified(A), Block::Damaged { expected: Some(11) }], "different"),
+            (&[Unverified(A), Block::Damaged { expected: Some(11) }], "checksum"),
             (&[DAMAGED, Lost], "lost"),
         ];
         for (states, expected) in table {
@@ -101,6 +113,7 @@ mod tests {
             let findings = judge(&reports);
             let verdict = match (&findings.repairs[..], &findings.lost[..], &findings.different[..])
             {
+                ([], [], []) if findings.checksums.len() == 1 => "checksum".to_owned(),
                 ([], [], []) => "right".to_owned(),
                 ([], [0], []) => "lost".to_owned(),
                 ([], [], [0]) => "different".to_owned(),

@@ -13,7 +13,7 @@
 //!
 //! A repair changes no content, so a check can be aborted at any point.
 
-use super::findings::{Repair, Report, judge};
+use super::findings::{ChecksumRepair, Findings, Repair, Report, judge};
 use crate::api::LinkId;
 use crate::core::{Answer, Core, Job, Mask, Member, Outcome, Purpose};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -169,6 +169,10 @@ impl RegionCheck {
                 core.checksums_changed();
                 true
             }
+            (Some(Request::RepairChecksum { .. }), Outcome::Replied(Reply::Done)) => {
+                core.checksums_changed();
+                true
+            }
             (_, Outcome::Refused(WireError::NoSnapshot)) => {
                 self.is_deleted = true;
                 true
@@ -202,8 +206,12 @@ impl RegionCheck {
         }
 
         let findings = judge(&self.reports);
-        if !findings.repairs.is_empty() && self.attempts < MAX_REPAIRS {
-            return self.repair(core, findings.repairs);
+        let needs_repair = !findings.repairs.is_empty() || !findings.checksums.is_empty();
+        if needs_repair && self.attempts < MAX_REPAIRS {
+            return self.repair(core, findings);
+        }
+        if !findings.checksums.is_empty() {
+            return Next::Abort;
         }
         let unrepaired = findings.repairs.iter().map(|repair| repair.block);
         let different = findings.different.into_iter().chain(unrepaired);
@@ -238,11 +246,18 @@ impl RegionCheck {
         }
     }
 
-    /// Reads the right content of each bad block.
-    fn repair(&mut self, core: &mut Core, repairs: Vec<Repair>) -> Next {
+    /// Reads the right content of each bad block, or passes on its checksum.
+    fn repair(&mut self, core: &mut Core, findings: Findings) -> Next {
         self.stage = Stage::Repairing;
         self.attempts += 1;
-        for repair in repairs {
+        for ChecksumRepair { block, crc, targets } in findings.checksums {
+            let offset = self.offset_of(block);
+            for target in targets.iter() {
+                let request = Request::RepairChecksum { snapshot: self.snapshot(), offset, crc };
+                self.send(core, target, request);
+            }
+        }
+        for repair in findings.repairs {
             let offset = self.offset_of(repair.block);
             let request = match self.snapshot() {
                 Some(snapshot) => Request::ReadSnapshot { snapshot, offset, len: BLOCK as u32 },

@@ -28,6 +28,7 @@ mod copy;
 mod dirty;
 mod hashes;
 mod queue;
+mod rounds;
 mod run;
 mod salvage;
 mod targets;

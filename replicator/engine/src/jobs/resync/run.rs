@@ -19,13 +19,11 @@
 //! that this engine took, only regions written after that snapshot can differ. A large volume is
 //! therefore compared only once, however often snapshots are taken during the resync. That includes a
 //! snapshot that interrupts the head, even one that fails: the regions that were copied are not compared again.
-//!
-//! A *round* transfers the snapshots that existed when it began. If a resync needs more than [`MAX_ROUNDS`],
-//! it is being outrun, and no further snapshot is taken until it has ended (R27).
 
 use super::copy::Region;
 use super::dirty::{Dirty, Side};
 use super::queue::Queue;
+use super::rounds::Rounds;
 use super::what_to_copy::{self, Baseline, is_within};
 use crate::api::ResyncWindow;
 use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
@@ -34,9 +32,6 @@ use std::collections::{BTreeSet, VecDeque};
 use types::plant::{Bug, planted};
 use types::{EraStamp, REGION, SnapshotId};
 use wire::{Reply, Request, StoredSnapshot};
-
-/// If the resync is twice as fast as the writes, a sixteenth of its work is left after these rounds.
-const MAX_ROUNDS: u32 = 4;
 
 /// The most recent snapshots that this engine took, each with a stamp that is lower than that of
 /// every later write.
@@ -53,10 +48,7 @@ pub(super) struct Run {
     baseline: Baseline,
     /// The dirty bitmaps of the head; empty while a snapshot is being transferred.
     dirty: Dirty,
-    /// The number of rounds that have begun.
-    rounds: u32,
-    /// The snapshots that the source had when the current round began.
-    round: BTreeSet<SnapshotId>,
+    rounds: Rounds,
 }
 
 enum Stage {
@@ -123,8 +115,7 @@ impl Run {
             missing: None,
             baseline: Baseline::default(),
             dirty: Dirty::default(),
-            rounds: 0,
-            round: BTreeSet::new(),
+            rounds: Rounds::default(),
         }
     }
 
@@ -363,11 +354,9 @@ impl Run {
         let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
         self.missing = what_to_copy::snapshot(of_source, of_target);
         if let Some(missing) = self.missing {
-            if !self.round.contains(&missing.snapshot) {
-                self.round = of_source.iter().map(|held| held.snapshot).collect();
-                self.rounds += 1;
-                core.set_outrun(self.target, self.rounds > MAX_ROUNDS);
-            }
+            let all = of_source.iter().map(|held| held.snapshot);
+            self.rounds.transfer_begins(missing.snapshot, all, self.baseline.left.len());
+            core.set_outrun(self.target, self.rounds.is_outrun());
             self.list(core);
             return Next::Wait;
         }

@@ -29,7 +29,7 @@ use super::io::{InFlight, Io, PageRead, Ticket};
 use crate::api::Output;
 use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING, known};
 use crate::format::crcs::BlockCrcs;
-use crate::format::known_damage::KnownDamage;
+use crate::format::known_damage::{self, KnownDamage};
 use crate::format::layout::{Layout, ReplicaIndex};
 use crate::format::lost::{MarkerSecret, is_lost};
 use crate::format::superblock::{Shutdown, Superblock};
@@ -37,6 +37,9 @@ use crate::state::{PoolState, SparseArray};
 
 /// The memory of a page that is loaded.
 const PAGE_BYTES: usize = size_of::<ChecksumPage>() + page::OVERHEAD;
+
+/// The most blocks in [`ChecksumTable::damaged`].
+const MAX_DAMAGED: usize = 1 << 16;
 
 /// How the data of a read compare with their checksums.
 #[derive(Debug, Default)]
@@ -82,6 +85,8 @@ pub(crate) struct ChecksumTable {
     modified: BTreeMap<Owner, BTreeSet<u32>>,
     /// For each page, one bit per extent whose stored checksums are distrusted.
     distrusted: SparseArray<u64>,
+    /// The pool offsets of the blocks that were found damaged since the pool was opened.
+    damaged: BTreeSet<u64>,
     /// Bytes for loaded pages and changes together. Changes may take half.
     budget: usize,
     changed_bytes: usize,
@@ -113,6 +118,7 @@ impl ChecksumTable {
             loaded: VecDeque::new(),
             modified,
             distrusted,
+            damaged: BTreeSet::new(),
             budget: budget as usize,
             changed_bytes: 0,
             sequence: generation.0 << 32,
@@ -136,10 +142,12 @@ impl ChecksumTable {
     }
 
     /// The checksum of each block of a span, where it is known. Pages that are not in memory come
-    /// from `read`, which returns the block at a pool offset unless it is unreadable.
+    /// from `read`, which returns the block at a pool offset unless it is unreadable. With the span's `data`,
+    /// known damage is recognised in those pages.
     pub(crate) fn look_up(
         &self,
         span: (u64, u64),
+        data: Option<&[u8]>,
         mut read: impl FnMut(u64) -> Option<Buf>,
     ) -> Vec<Option<u32>> {
         let mut checksums = Vec::new();
@@ -149,8 +157,13 @@ impl ChecksumTable {
             let mut stored = None;
             for at in words {
                 let cached = self.pages.get(&number).and_then(|page| page.get(at));
-                let word = cached
+                let mut word = cached
                     .unwrap_or_else(|| stored.get_or_insert_with(&mut load).words[usize::from(at)]);
+                if let (UNKNOWN, Some(stored), Some(data)) = (word, &stored, data) {
+                    let crc = crc32c(&data[checksums.len() * BLOCK as usize..][..BLOCK as usize]);
+                    let listed = known_damage::decode(&stored.words[self.first_spare()..]);
+                    word = known_damage::expected(listed, at, crc).unwrap_or(UNKNOWN);
+                }
                 checksums.push((!matches!(word, UNKNOWN | WRITING)).then_some(word));
             }
         }
@@ -254,6 +267,13 @@ impl ChecksumTable {
         values: impl Iterator<Item = u32>,
     ) {
         self.change(owner, span, values, true);
+        // The new content may equal the damaged one, as zeros do, so its entry must not outlast the era.
+        while let Some(&offset) = self.damaged.range(span.0..span.0 + span.1).next() {
+            self.damaged.remove(&offset);
+            for (number, _) in self.layout.words((offset, BLOCK)) {
+                self.write_back_soon(number);
+            }
+        }
     }
 
     /// Adopts [`Verification::unknown`], unless there is no memory for it.
@@ -334,10 +354,9 @@ impl ChecksumTable {
     /// is unknown.
     fn recall(&self, offset: u64, crc: u32) -> u32 {
         let listed = self.layout.words((offset, BLOCK)).find_map(|(number, words)| {
-            let mut all = self.pages[&number].damage(self.first_spare());
-            all.find(|damage| damage.index == words.start && damage.found == crc)
+            known_damage::expected(self.pages[&number].damage(self.first_spare()), words.start, crc)
         });
-        listed.map_or(UNKNOWN, |damage| damage.expected)
+        listed.unwrap_or(UNKNOWN)
     }
 
     fn remember(&mut self, mismatches: &[Mismatch]) {
@@ -345,17 +364,36 @@ impl ChecksumTable {
         for &Mismatch { offset, word, crc } in mismatches {
             for (number, words) in self.layout.words((offset, BLOCK)) {
                 let damage = KnownDamage { index: words.start, expected: word, found: crc };
-                let is_first = self.update(number, |page| {
-                    page.add_damage(damage, first_spare) && page.add_owner(Owner::Damage)
-                });
-                if is_first {
-                    self.modified.entry(Owner::Damage).or_default().insert(number);
+                if self.update(number, |page| page.add_damage(damage, first_spare)) {
+                    self.write_back_soon(number);
                 }
+            }
+            if self.damaged.len() < MAX_DAMAGED {
+                self.damaged.insert(offset);
             }
         }
     }
 
-    /// Whether damage was found that no write-back has covered yet.
+    fn write_back_soon(&mut self, number: u32) {
+        if self.update(number, |page| page.add_owner(Owner::Damage)) {
+            self.modified.entry(Owner::Damage).or_default().insert(number);
+        }
+    }
+
+    /// A merge copies `data`, which have these `words`, from one pool offset to another. The words of the
+    /// source must be in memory.
+    pub(super) fn carry_damage(&mut self, from: u64, to: u64, data: &[u8], words: &[u32]) {
+        let mut mismatches = Vec::new();
+        for ((within, crc), &word) in BlockCrcs::of(data).at(0).zip(words) {
+            let word = if word == UNKNOWN { self.recall(from + within, crc) } else { word };
+            if word != crc && !matches!(word, UNKNOWN | WRITING) {
+                mismatches.push(Mismatch { offset: to + within, word, crc });
+            }
+        }
+        self.remember(&mismatches);
+    }
+
+    /// Whether a list of damaged blocks has changed since its page was written.
     pub(super) fn has_new_damage(&self) -> bool {
         self.modified.contains_key(&Owner::Damage)
     }

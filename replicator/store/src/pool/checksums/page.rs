@@ -17,7 +17,7 @@ pub(super) const OVERHEAD: usize = 2 * size_of::<CachedPage>();
 pub(in crate::pool) enum Owner {
     Replica(ReplicaIndex),
     Merges,
-    /// Newly found damage, which is written back at once.
+    /// A change of the known damage, which is written back at once.
     Damage,
 }
 
@@ -126,7 +126,7 @@ impl CachedPage {
     /// Lists `damage`, and restores its block's checksum if a crash has made that unknown. Returns whether
     /// the page has changed.
     pub(super) fn add_damage(&mut self, damage: KnownDamage, first_spare: usize) -> bool {
-        let is_listed = self.damage(first_spare).any(|listed| listed.index == damage.index);
+        let is_listed = self.damage(first_spare).any(|listed| listed == damage);
         let is_full = self.stored.as_ref().is_some_and(|stored| {
             self.damage(first_spare).count() >= known_damage::capacity(&stored.words[first_spare..])
         });

@@ -99,6 +99,7 @@ pub(super) fn refusal(
         | Request::ReadSnapshot { .. }
         | Request::HashSnapshot { .. }
         | Request::Changed { .. }
+        | Request::Unverified { .. }
         | Request::Allocated { snapshot: Some(_), .. }
             if role == Role::Reader && ops < MAX_SESSION_OPS =>
         {

@@ -11,7 +11,7 @@ use super::node::{Node, peer};
 use super::status::CommandError;
 use core::time::Duration;
 use futures::future::join_all;
-use metadata::{Command, Done, Refused, State, Volume};
+use metadata::{Attachment, ClusterVersion, Command, Done, Refused, State, Volume};
 use policy::snapshot::snapshot_node;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -112,17 +112,16 @@ async fn attempt(
     }
 }
 
-/// Whether an internal attachment is rebuilding a replica. Its engine then takes the snapshot, because a new
-/// one would have to start the rebuild over. A node of release 0.3.0 would refuse that.
-fn is_rebuilt_offline(state: &metadata::State, volume: VolumeId) -> bool {
-    let is_rebuilt = |record: &metadata::Volume| {
-        let is_active = matches!(record.attachment, metadata::Attachment::Attached { .. });
-        let mut targets =
-            record.replicas.values().filter(|replica| !record.isr.contains(&replica.replica));
-        record.internal && is_active && targets.any(|replica| !state.is_unavailable(replica))
-    };
-    state.version >= metadata::ClusterVersion::INTEGRITY
-        && state.volumes.get(&volume).is_some_and(is_rebuilt)
+/// The node whose internal attachment is rebuilding a replica, if any. Its engine takes the snapshot, because
+/// a new one would have to start the rebuild over. A node of release 0.3.0 would refuse that.
+fn rebuilding_node(state: &State, volume: VolumeId) -> Option<NodeId> {
+    let record = state.volumes.get(&volume).filter(|record| record.internal)?;
+    let Attachment::Attached { node, .. } = record.attachment else { return None };
+    let mut targets =
+        record.replicas.values().filter(|replica| !record.isr.contains(&replica.replica));
+    let is_rebuilding =
+        !state.is_down(node) && targets.any(|replica| !state.is_unavailable(replica));
+    (is_rebuilding && state.version >= ClusterVersion::INTEGRITY).then_some(node)
 }
 
 /// Sends one request, without retries, to the node that can take the snapshot.
@@ -132,7 +131,7 @@ async fn request_snapshot(
     snapshot: SnapshotId,
     coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
-    if !is_rebuilt_offline(&node.meta.state(), volume) {
+    if rebuilding_node(&node.meta.state(), volume).is_none() {
         attach::reclaim(node, volume).await;
     }
     let state = node.meta.state();
@@ -140,7 +139,8 @@ async fn request_snapshot(
     if let Some(message) = record.and_then(|record| attached_node_is_down(&state, record)) {
         return Err(Status::unavailable(message));
     }
-    let at = record.and_then(|record| snapshot_node(&state, record)).ok_or_else(|| {
+    let at = rebuilding_node(&state, volume).or_else(|| snapshot_node(&state, record?));
+    let at = at.ok_or_else(|| {
         let found = record.map_or("absent", |record| record.attachment.as_str());
         Status::unavailable(ErrorCode::NoReplicaAvailable.tag(format!(
             "volume {volume} is {found}: no node with an in-sync replica can take a snapshot now"

@@ -286,8 +286,8 @@ fn no_replica_is_added_if_it_could_not_be_rebuilt() {
 
     // A fence would gain nothing, because no node can take another replica.
     let mut cluster = attached(2);
+    cluster.restrict(&[1, 2]);
     cluster.mark_down(1);
-    cluster.mark_down(3);
     assert_eq!(cluster.next(&[1]), "nothing");
 
     // The only replica has failed, so there is no source.

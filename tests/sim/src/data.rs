@@ -582,7 +582,7 @@ impl World {
                 });
             }
             EngineOutput::Unreplicated { slot, bytes } => {
-                self.nodes[n].write_back_logs.entry(id).or_default().insert(slot, bytes);
+                self.nodes[n].log_write_back(id, slot, bytes);
             }
             EngineOutput::Paused => self.counters.count(Counter::Pauses, 1),
             EngineOutput::Failed { reason } => {

@@ -34,7 +34,7 @@ pub struct Node {
     /// The daemon, if it is running.
     pub process: Option<Process>,
     /// The slots of each volume's write-back log, which outlives the daemon.
-    pub write_back_logs: BTreeMap<VolumeId, BTreeMap<usize, Range<u64>>>,
+    write_back_logs: BTreeMap<VolumeId, BTreeMap<usize, Range<u64>>>,
     /// The daemon is frozen (SIGSTOP, a starved machine) until this time.
     pub frozen: Time,
     /// When a proposed ISR change last got no reply.
@@ -119,6 +119,21 @@ impl Node {
             pool_dead: false,
             member: false,
         }
+    }
+
+    pub(crate) fn reset_write_back_log(&mut self, volume: VolumeId) {
+        self.write_back_logs.insert(volume, BTreeMap::new());
+    }
+
+    /// Carries out an [`engine::Output::Unreplicated`].
+    pub(crate) fn log_write_back(&mut self, volume: VolumeId, slot: usize, bytes: Range<u64>) {
+        self.write_back_logs.entry(volume).or_default().insert(slot, bytes);
+    }
+
+    /// See [`engine::EngineConfig::unreplicated`].
+    pub(crate) fn unreplicated(&self, volume: VolumeId) -> Option<Vec<Range<u64>>> {
+        let slots = self.write_back_logs.get(&volume)?.values();
+        Some(slots.filter(|bytes| !bytes.is_empty()).cloned().collect())
     }
 
     /// Identifies the current run of the daemon.

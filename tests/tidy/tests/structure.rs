@@ -11,7 +11,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("lab/src/ledger", "journal"),
     ("lab/src/machine", "down exec layout"),
     ("replicator/data/src/net", "command context grants owner"),
-    ("replicator/data/src/volumes", "command context link meter net"),
+    ("replicator/data/src/volumes", "command context link meter net write_back_log"),
     ("replicator/engine/src/core", "api"),
     ("replicator/engine/src/foreground", "api core"),
     ("replicator/engine/src/jobs", "api core"),

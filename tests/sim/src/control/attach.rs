@@ -229,9 +229,8 @@ impl World {
         let resumed = self.operation(n, volume).is_some_and(|o| o.former.is_some());
         let Some(record) = state.volumes.get(&volume) else { return self.abort_attach(n, volume) };
         // Some attaches go without the log, as after an upgrade from 0.3.0.
-        let log = self.nodes[n].write_back_logs.get(&volume).filter(|_| !epoch.0.is_multiple_of(4));
         let unreplicated =
-            log.map(|log| log.values().filter(|bytes| !bytes.is_empty()).cloned().collect());
+            self.nodes[n].unreplicated(volume).filter(|_| !epoch.0.is_multiple_of(4));
         let config = EngineConfig {
             timeouts: types::Timeouts::DEFAULT,
             cluster: self.cluster,
@@ -305,7 +304,7 @@ impl World {
         }
         let view = IsrView { version: isr_version, isr };
         self.note(|| format!("node {} epoch {epoch}: active, {view:?}", n + 1));
-        self.nodes[n].write_back_logs.entry(volume).or_default().clear();
+        self.nodes[n].reset_write_back_log(volume);
         self.engine_command(n, volume, EngineInput::Activated(view));
         match purpose {
             Purpose::Client(client) => {

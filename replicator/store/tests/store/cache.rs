@@ -53,8 +53,10 @@ fn a_cold_read_fetches_its_page_beside_the_data_and_waits_for_it() {
     node.complete(0);
     assert_eq!(node.take(session, first), Some(refused));
     assert!(matches!(node.take(session, second), Some(Reply::Data { .. })));
+    // The page is written back, because it now lists the damage.
+    node.complete_all();
     node.send(session, read(2 * BLOCK));
-    assert_eq!(node.in_flight.len(), 1);
+    assert_eq!(node.in_flight.len(), 1, "the page is still in the cache");
 }
 
 #[test]

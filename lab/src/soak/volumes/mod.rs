@@ -340,6 +340,10 @@ impl Soak {
     /// Scrubs all volumes, attached or not, with their snapshots.
     async fn scrub(&self) -> Result<()> {
         for volume in self.cluster.leader.get_cluster().await?.volumes {
+            // The check of the backups has just deleted the volumes that it restored.
+            if volume.state() == VolumeState::Deleting {
+                continue;
+            }
             let arguments = ["volume", "scrub", &volume.name];
             let scrub = async || self.cluster.holdfast(&arguments).await;
             let found = eventually("a scrub repairs all damage", scrub).await?;

@@ -4,7 +4,7 @@ use client::api::ClusterView;
 use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
 use core::time::Duration;
 use health::kubernetes::text;
-use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -67,9 +67,28 @@ impl Api {
     }
 
     pub async fn list(&self, path: &str, labels: &str) -> Result<Vec<Value>> {
-        let mut list =
-            self.send(Request::new(path).list(&ListParams::default().labels(labels))).await?;
+        self.list_with(path, &ListParams::default().labels(labels)).await
+    }
+
+    pub async fn list_by_fields(&self, path: &str, fields: &str) -> Result<Vec<Value>> {
+        self.list_with(path, &ListParams::default().fields(fields)).await
+    }
+
+    async fn list_with(&self, path: &str, parameters: &ListParams) -> Result<Vec<Value>> {
+        let mut list = self.send(Request::new(path).list(parameters)).await?;
         Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
+    }
+
+    /// The log of a pod with one container.
+    pub async fn log(&self, pod: &Value) -> Result<String> {
+        let pods = Request::new(within(namespace(pod), "pods"));
+        let call = async {
+            let request = pods.logs(name(pod), &LogParams::default());
+            self.kubernetes.client().request_text(request.map_err(kube::Error::BuildRequest)?).await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, call)
+            .await?
+            .map_err(|error| Error::Kubernetes(error.into()))
     }
 
     pub async fn get(&self, path: &str, name: &str) -> Result<Option<Value>> {

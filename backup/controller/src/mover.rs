@@ -1,11 +1,14 @@
 //! The Jobs that run the data mover.
 
-use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, owned_by, revision, within};
+use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, namespace, owned_by, revision, within};
+use crate::claims::created;
 use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
+use core::fmt::Display;
 use core::time::Duration;
 use health::kubernetes::{is_condition_true, items, text};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -88,39 +91,58 @@ impl<'a> Movers<'a> {
         } else if job["status"]["ready"] == 1 {
             return Ok(State::Running);
         }
-        let pods = self
-            .api
-            .list(&within(&self.api.namespace, "pods"), &format!("job-name={}", task.name))
-            .await?;
-        let pod = pods.iter().max_by_key(|it| crate::claims::created(it));
+        let pod = self.last_pod(task).await?;
         if is_condition_true(job, "Failed") {
-            let log = pod
-                .map_or("", |it| text(it, "/status/containerStatuses/0/state/terminated/message"));
-            let message = log
-                .rsplit_once("holdfast: ")
-                .map_or("the data mover was killed", |(_, last)| last.trim());
-            let code = pod
-                .and_then(|it| it.pointer("/status/containerStatuses/0/state/terminated/exitCode"));
-            let error = if code == Some(&json!(EXIT_MISSED_CHANGES)) {
-                Error::Suspicious
-            } else {
-                Error::Failed
-            };
-            return Err(error(format!("{message} (Job {})", task.name)));
+            return Err(failure(&task.name, &pod));
         }
-        if pod.is_none_or(|it| it["status"]["phase"] == "Pending") {
+        if pod.is_null() || pod["status"]["phase"] == "Pending" {
             self.certify(task, job).await?;
-            if crate::claims::created(pod.unwrap_or(job)) + START_TIMEOUT < jiff::Timestamp::now() {
-                return Err(Error::Failed(format!(
-                    "the pod of Job {} does not start; see the Events in {}",
-                    task.name, self.api.namespace
-                )));
+            let refusals = if pod.is_null() { self.refusals(job).await? } else { Vec::new() };
+            if let Some(cause) = why_not_started(job, &pod, &refusals, Timestamp::now()) {
+                let job = &task.name;
+                return Err(Error::Failed(format!("the pod of Job {job} does not start: {cause}")));
             }
         }
         Ok(State::Running)
     }
 
-    /// Runs `holdfast backup ARGUMENTS`.
+    /// The JSON that a finished Job has printed. It is read from the log of its pod, so its size is
+    /// limited only by the kubelet's log rotation (10 MiB by default).
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if the pod or its node is gone, or if the mover has printed none.
+    pub async fn output(&self, task: &Task<'_>) -> Result<Value> {
+        let unreadable = |cause: &dyn Display| {
+            Error::Failed(format!("cannot read the result of Job {}: {cause}", task.name))
+        };
+        let pod = self.last_pod(task).await?;
+        if pod.is_null() {
+            return Err(unreadable(&"its pod was deleted"));
+        }
+        let log = self.api.log(&pod).await.map_err(|error| unreadable(&error))?;
+        last_json(&log).ok_or_else(|| unreadable(&"its log has none"))
+    }
+
+    /// The exit status of a finished Job's last attempt, or `None` if its pod is gone.
+    pub async fn exit_status(&self, task: &Task<'_>) -> Result<Option<u8>> {
+        Ok(exit_status(&self.last_pod(task).await?))
+    }
+
+    /// Null if the Job has none, as between an eviction and the next attempt.
+    async fn last_pod(&self, task: &Task<'_>) -> Result<Value> {
+        let path = within(&self.api.namespace, "pods");
+        let pods = self.api.list(&path, &format!("job-name={}", task.name)).await?;
+        Ok(pods.into_iter().max_by_key(created).unwrap_or_default())
+    }
+
+    /// The Events that say why no pod could be created for `job`.
+    async fn refusals(&self, job: &Value) -> Result<Vec<Value>> {
+        let uid = text(job, "/metadata/uid");
+        let fields = format!("involvedObject.uid={uid},reason=FailedCreate");
+        self.api.list_by_fields(&within(&self.api.namespace, "events"), &fields).await
+    }
+
+    /// Runs `holdfast backup ARGUMENTS --json`.
     pub async fn start(&self, task: &Task<'_>, mut arguments: Vec<String>) -> Result<()> {
         let template = self.api.get(&within(&self.api.namespace, "podtemplates"), TEMPLATE).await?;
         let mut template = template.ok_or_else(|| {
@@ -169,6 +191,55 @@ impl<'a> Movers<'a> {
     }
 }
 
+fn exit_status(pod: &Value) -> Option<u8> {
+    let code = pod.pointer("/status/containerStatuses/0/state/terminated/exitCode")?;
+    u8::try_from(code.as_u64()?).ok()
+}
+
+/// The error of a failed Job, from its last pod.
+fn failure(job: &str, pod: &Value) -> Error {
+    let log = text(pod, "/status/containerStatuses/0/state/terminated/message");
+    let cause = match log.rsplit_once("holdfast: ") {
+        Some((_, last)) => last.trim(),
+        None => "the data mover was killed",
+    };
+    let message = format!("{cause} (Job {job})");
+    if exit_status(pod) == Some(EXIT_MISSED_CHANGES) {
+        Error::Suspicious(message)
+    } else {
+        Error::Failed(message)
+    }
+}
+
+/// Why a Job with a pending `pod`, or with none, has waited for too long.
+///
+/// The lack of a pod proves nothing: after an eviction, Kubernetes waits before it creates the next.
+fn why_not_started(job: &Value, pod: &Value, refusals: &[Value], now: Timestamp) -> Option<String> {
+    let waiting = if pod.is_null() { job } else { pod };
+    if now <= created(waiting) + START_TIMEOUT {
+        return None;
+    }
+    if pod.is_null() {
+        return refusals.last().map(|event| text(event, "/message").to_owned());
+    }
+    let conditions = items(pod, "/status/conditions");
+    let scheduled = conditions.iter().find(|condition| condition["type"] == "PodScheduled");
+    let causes = [
+        scheduled.map_or("", |condition| text(condition, "/message")),
+        text(pod, "/status/containerStatuses/0/state/waiting/message"),
+    ];
+    Some(match causes.into_iter().find(|cause| !cause.is_empty()) {
+        Some(cause) => cause.to_owned(),
+        None => format!("see `kubectl describe pod -n {} {}`", namespace(pod), name(pod)),
+    })
+}
+
+/// A log mixes standard output with standard error, and the mover prints its result on one line.
+fn last_json(log: &str) -> Option<Value> {
+    let mut candidates = log.lines().rev().filter(|line| line.starts_with(['{', '[']));
+    candidates.find_map(|line| serde_json::from_str(line).ok())
+}
+
 fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     let target = &task.target["spec"];
     let mut mounts = items(&pod, "/spec/containers/0/volumeMounts").to_vec();
@@ -184,6 +255,7 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     }
     arguments.push(format!("--target={}", target["url"].as_str().unwrap_or(DIRECTORY)));
     arguments.push("--s3-credentials=/secret".into());
+    arguments.push("--json".into());
     pod["spec"]["volumes"] = json!(volumes);
     pod["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
     pod["spec"]["containers"][0]["args"] = json!(arguments);
@@ -206,6 +278,35 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn result_is_found_among_progress_and_warnings() {
+        let log = "backup: 1 MiB of 2 MiB\n[{\"id\":\"ab\"}]\n[warning]\n7\n";
+        assert_eq!(last_json(log), Some(json!([{ "id": "ab" }])));
+        assert_eq!(last_json("holdfast: denied\n"), None);
+    }
+
+    #[test]
+    fn old_job_whose_pod_was_evicted_has_not_failed() {
+        let now = "2026-01-01T12:00:00Z".parse().unwrap();
+        let job = json!({ "metadata": { "creationTimestamp": "2026-01-01T09:00:00Z" } });
+        let pending = |since: &str| {
+            let condition = json!({ "type": "PodScheduled", "message": "no node fits" });
+            json!({
+                "metadata": { "creationTimestamp": format!("2026-01-01T{since}:00Z") },
+                "status": { "conditions": [condition] },
+            })
+        };
+        let quota = [json!({ "message": "exceeded quota" })];
+        for (pod, refusals, expected) in [
+            (Value::Null, &[][..], None),
+            (pending("11:59"), &[], None),
+            (pending("11:00"), &[], Some("no node fits")),
+            (Value::Null, &quota, Some("exceeded quota")),
+        ] {
+            assert_eq!(why_not_started(&job, &pod, refusals, now).as_deref(), expected, "{pod}");
+        }
+    }
 
     #[test]
     fn deadline_leaves_time_to_read_a_terabyte_slowly() {

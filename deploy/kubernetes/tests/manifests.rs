@@ -159,6 +159,8 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-controller", "replicasets", "get"),
     ("holdfast-backups", "backuptargets", "get list watch"),
     ("holdfast-backups", "podtemplates", "get"),
+    ("holdfast-backups", "pods/log", "get"),
+    ("holdfast-backups", "events", "list"),
     ("holdfast-backups", "backupschedules", "list watch"),
     ("holdfast-backups", "snapshotschedules", "list watch"),
     ("holdfast-backups", "backupsources", "list watch"),

@@ -152,6 +152,9 @@ metadata:
 rules:
 - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
 - {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
+# A mover's result is in its log. Events say why its pod was refused.
+- {apiGroups: [""], resources: [pods/log], verbs: [get]}
+- {apiGroups: [""], resources: [events], verbs: [list]}
 {{- range $kind := list "ClusterRole" "Role" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

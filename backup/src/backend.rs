@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// The ids of all backups, one per line. Reading it needs no listing. It is only a hint, so it may
-/// lose or mix concurrent updates.
+/// lose or mix concurrent updates, and an append-only target may keep an old one.
 const CATALOG: &str = "holdfast/snapshots";
 
 /// Sizes in bytes.
@@ -133,7 +133,7 @@ impl Backend {
         let lines =
             ids.iter().filter(|id| !deleted.contains(id)).map(|id| id.to_hex().to_string() + "\n");
         self.target.check_mounted()?;
-        self.target.put(CATALOG, String::from_iter(lines))
+        self.target.put_hint(CATALOG, String::from_iter(lines))
     }
 
     /// Reads a whole object. It counts as damaged only after a second wrong answer.

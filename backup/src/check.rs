@@ -41,6 +41,7 @@ impl Repository {
     pub fn check(&self, depth: Depth, progress: Progress<'_>) -> Result<Vec<Problem>> {
         let (backend, _lock) = match depth {
             Depth::Repair => {
+                self.target.check_deletable()?;
                 self.lock(Mode::Exclusive).map(|(backend, lock)| (backend, Some(lock)))?
             }
             _ => self.lock_for_reading()?,

@@ -11,11 +11,19 @@ pub enum Error {
     /// Repeating the operation will not help.
     #[error("{field}: {reason}")]
     Invalid { field: &'static str, reason: String },
-    #[error("target {location} is unreachable, full or misconfigured: {error}")]
+    #[error("target {location} is unreachable, full or misconfigured: {}", with_cause(.error))]
     Target { location: String, error: Arc<object_store::Error> },
+    /// Carries the target's location.
+    #[error(
+        "target {0} does not let these credentials delete; run this with others, and remove `retention` from its schedules"
+    )]
+    AppendOnly(String),
     /// Carries the object's path, or its description.
     #[error("{0} is missing or damaged in the target; run `holdfast backup check`")]
     Damaged(String),
+    /// See [`crate::Manifest::lost_offsets`].
+    #[error("the block at byte {offset} was lost before this backup; try an earlier one")]
+    LostBlock { offset: u64 },
     #[error("the repository is locked by {0}; try again later")]
     Locked(String),
     #[error("the repository's lock could not be renewed in time; try again")]
@@ -43,6 +51,22 @@ impl Error {
     /// Whether the target has answered, but not with the right data.
     pub(crate) fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged(_) | Self::Format(_))
+    }
+}
+
+/// An error, followed by its source, the source of that, and so on.
+pub(crate) fn sources<'a>(
+    error: &'a (dyn core::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn core::error::Error + 'static)> {
+    core::iter::successors(Some(error), |error| error.source())
+}
+
+/// `object_store` says only "error sending request" for a refused connection or an unknown host.
+fn with_cause(error: &object_store::Error) -> String {
+    let message = error.to_string();
+    match sources(error).last().map(ToString::to_string) {
+        Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
+        _ => message,
     }
 }
 

@@ -1,5 +1,8 @@
 //! restic's locks, which `rustic_core` lacks. A process writes an object under a name of its own, and
 //! then looks for those of others. That needs no conditional write.
+//!
+//! It needs no deletion either. On an append-only target, a lock is released by a further record that
+//! says so, and all records stay until a process that may delete takes a lock.
 
 use crate::error::{Error, Result};
 use crate::layout::hash;
@@ -7,12 +10,17 @@ use crate::target::Target;
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead as _;
 use core::time::Duration;
+use rustic_core::Id;
 use serde::{Deserialize, Serialize};
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::collections::BTreeSet;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Instant, SystemTime};
 use std::{fs, mem};
+
+/// The folder of the lock under which a repository is created.
+pub const INIT_LOCKS: &str = "holdfast/init";
 
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 /// An owner that has not renewed its lock for this long stops writing.
@@ -21,6 +29,7 @@ const VALIDITY: Duration = Duration::from_secs(150);
 const STALE_AFTER: Duration = Duration::from_secs(300);
 /// The same for a lock of restic, which renews it less often.
 const RESTIC_STALE_AFTER: Duration = Duration::from_secs(1800);
+const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
 const NONCE_BYTES: usize = 16;
 /// The first byte of a compressed file.
@@ -33,6 +42,7 @@ pub enum Mode {
     Exclusive,
 }
 
+/// restic writes only the first four fields, and ignores the others.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -40,8 +50,12 @@ struct Record {
     exclusive: bool,
     hostname: String,
     pid: u32,
-    /// The boot, PID namespace and user of the process; empty if unknown. restic does not write it.
+    /// The boot, PID namespace and user of the process; empty if unknown.
     pid_scope: Option<String>,
+    /// The same in all records of one lock.
+    lock_id: Option<Id>,
+    /// Ends the lock with this id.
+    released: bool,
 }
 
 fn pid_scope() -> Option<String> {
@@ -51,6 +65,26 @@ fn pid_scope() -> Option<String> {
 }
 
 impl Record {
+    fn new(lock_id: Id, mode: Mode) -> Self {
+        let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+        Self {
+            time: jiff::Timestamp::now().to_string(),
+            exclusive: mode == Mode::Exclusive,
+            // Not the plain name: restic tests a lock of its own host by sending SIGHUP to the pid, and
+            // removes the lock if it may not (findings/restic-unlock-sighup.sh).
+            hostname: format!("holdfast@{}", host.trim()),
+            pid: std::process::id(),
+            pid_scope: Some(pid_scope().unwrap_or_default()),
+            lock_id: Some(lock_id),
+            released: false,
+        }
+    }
+
+    /// Stands for a record that cannot be decoded.
+    fn unreadable() -> Self {
+        Self { exclusive: true, pid_scope: Some(String::new()), ..Self::default() }
+    }
+
     fn is_stale(&self, age: Duration) -> bool {
         if self.pid_scope.is_none() {
             return age > RESTIC_STALE_AFTER;
@@ -59,6 +93,14 @@ impl Record {
             || (self.pid_scope == pid_scope()
                 && matches!(fs::exists(format!("/proc/{}", self.pid)), Ok(false)))
     }
+}
+
+/// A record of another lock.
+struct Found {
+    path: String,
+    /// By the target's clock.
+    age: Duration,
+    record: Record,
 }
 
 /// A folder of locks.
@@ -73,7 +115,8 @@ pub struct Locks {
 impl Locks {
     /// Waits at most `timeout` for conflicting locks.
     pub fn acquire(&self, mode: Mode, timeout: Duration) -> Result<Lock> {
-        let (began, mut reported) = (Instant::now(), false);
+        let began = Instant::now();
+        let mut is_reported = false;
         loop {
             let lock = self.announce(mode)?;
             let Some(owner) = self.conflict(&lock, mode)? else { return Ok(lock) };
@@ -81,89 +124,90 @@ impl Locks {
             if began.elapsed() >= timeout {
                 return Err(Error::Locked(owner));
             }
-            if !mem::replace(&mut reported, true) {
+            if !is_reported {
                 tracing::warn!("waiting for the lock of {owner}");
+                is_reported = true;
             }
-            thread::sleep(
-                began
-                    .elapsed()
-                    .clamp(Duration::from_millis(200), MAX_BACKOFF)
-                    .mul_f32(fastrand::f32()),
-            );
+            let backoff = began.elapsed().clamp(MIN_BACKOFF, MAX_BACKOFF);
+            thread::sleep(backoff.mul_f32(fastrand::f32()));
         }
     }
 
     fn announce(&self, mode: Mode) -> Result<Lock> {
+        let lock_id = Id::random();
         let lease = Lease(Arc::new(Mutex::new(SystemTime::now())));
-        let first = self.write(mode)?;
+        let first = self.write(&Record::new(lock_id, mode))?;
+        let renewer = Renewer {
+            locks: self.clone(),
+            lock_id,
+            mode,
+            lease: lease.clone(),
+            path: first.clone(),
+        };
         let (stop, stopped) = mpsc::channel();
-        let (locks, renewed, mut path) = (self.clone(), lease.clone(), first.clone());
-        // A lock that cannot be deleted becomes stale.
-        let renewer = thread::spawn(move || {
-            while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                let now = SystemTime::now();
-                if let Ok(next) = locks.target.check_mounted().and_then(|()| locks.write(mode)) {
-                    renewed.extend(now);
-                    let _ = locks.target.delete(&mem::replace(&mut path, next));
-                }
-            }
-            let _ = locks.target.delete(&path);
-        });
+        let renewer = thread::spawn(move || renewer.run(&stopped));
         Ok(Lock { lease, first, stop, renewer: Some(renewer) })
     }
 
-    /// Describes a lock that conflicts with `own`, and deletes stale ones.
+    /// Describes a lock that conflicts with `own`, and deletes those that have ended.
     fn conflict(&self, own: &Lock, mode: Mode) -> Result<Option<String>> {
         let listed = self.target.list(self.folder)?;
-        let (own, others): (Vec<_>, Vec<_>) =
-            listed.into_iter().partition(|it| it.location.as_ref() == own.first);
-        let Some(own) = own.first() else {
+        let Some(own) = listed.iter().find(|object| object.location.as_ref() == own.first) else {
             return Ok(Some(
                 "an unknown process, because the target does not list all locks".into(),
             ));
         };
-        for other in others {
-            let (path, age) = (
-                other.location.as_ref(),
-                (own.last_modified - other.last_modified).to_std().unwrap_or_default(),
-            );
-            let Some(bytes) = self.target.get(path)? else {
+        let mut ended = Vec::new();
+        let mut recent = Vec::new();
+        for other in listed.iter().filter(|object| object.location != own.location) {
+            let path = other.location.to_string();
+            let age = (own.last_modified - other.last_modified).to_std().unwrap_or_default();
+            // An append-only target has many of these, so they are not read.
+            if age > RESTIC_STALE_AFTER {
+                ended.push(path);
+                continue;
+            }
+            let Some(bytes) = self.target.get(&path)? else {
                 return Ok(Some("a process that has just renewed or released it".into()));
             };
-            let unreadable =
-                || Record { exclusive: true, pid_scope: Some(String::new()), ..Record::default() };
-            let record = self.decode(&bytes).unwrap_or_else(unreadable);
-            if record.is_stale(age) {
-                self.target.delete(path)?;
+            let record = self.decode(&bytes).unwrap_or_else(Record::unreadable);
+            recent.push(Found { path, age, record });
+        }
+
+        let releases = recent.iter().filter(|found| found.record.released);
+        let released: BTreeSet<Id> = releases.filter_map(|found| found.record.lock_id).collect();
+        // A release is deleted last, or its lock would count again.
+        recent.sort_by_key(|found| found.record.released);
+        let mut owner = None;
+        for Found { path, age, record } in recent {
+            if record.is_stale(age) || record.lock_id.is_some_and(|id| released.contains(&id)) {
+                ended.push(path);
             } else if record.exclusive || mode == Mode::Exclusive {
-                return Ok(Some(format!("process {} on {:?}", record.pid, record.hostname)));
+                owner = Some(format!("process {} on {:?}", record.pid, record.hostname));
             }
         }
-        Ok(None)
+        for path in ended {
+            if self.target.refuses_to_delete(&path)? {
+                break;
+            }
+        }
+        Ok(owner)
     }
 
     fn cipher(&self) -> Aes256CtrPoly1305Aes {
         Aes256CtrPoly1305Aes::new(self.key[..].into())
     }
 
-    fn write(&self, mode: Mode) -> Result<String> {
-        let record = Record {
-            time: jiff::Timestamp::now().to_string(),
-            exclusive: mode == Mode::Exclusive,
-            hostname: fs::read_to_string("/proc/sys/kernel/hostname")
-                .unwrap_or_default()
-                .trim()
-                .into(),
-            pid: std::process::id(),
-            pid_scope: Some(pid_scope().unwrap_or_default()),
-        };
+    /// Returns the path.
+    fn write(&self, record: &Record) -> Result<String> {
         let random = ring::rand::generate(&ring::rand::SystemRandom::new());
         let nonce: [u8; NONCE_BYTES] = random.expect("the kernel provides random numbers").expose();
         let encrypted =
             self.cipher().encrypt(&nonce.into(), serde_json::json!(record).to_string().as_bytes());
         let bytes = [&nonce[..], &encrypted.expect("there is no associated data")].concat();
         let path = format!("{}/{}", self.folder, hash(&bytes).to_hex().as_str());
-        self.target.put(&path, bytes).map(|()| path)
+        self.target.put(&path, bytes)?;
+        Ok(path)
     }
 
     fn decode(&self, bytes: &[u8]) -> Option<Record> {
@@ -175,14 +219,57 @@ impl Locks {
     }
 }
 
+/// The thread that renews a lock, and releases it. A record that it fails to remove becomes stale.
+struct Renewer {
+    locks: Locks,
+    lock_id: Id,
+    mode: Mode,
+    lease: Lease,
+    /// The newest record.
+    path: String,
+}
+
+impl Renewer {
+    fn run(mut self, stopped: &Receiver<()>) {
+        while stopped.recv_timeout(RENEW_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            if let Err(error) = self.renew() {
+                tracing::debug!(%error, "renewing the lock");
+            }
+        }
+        if let Err(error) = self.release() {
+            tracing::debug!(%error, "releasing the lock");
+        }
+    }
+
+    fn renew(&mut self) -> Result<()> {
+        let began = SystemTime::now();
+        self.locks.target.check_mounted()?;
+        let next = self.locks.write(&Record::new(self.lock_id, self.mode))?;
+        self.lease.extend(began);
+        let previous = mem::replace(&mut self.path, next);
+        self.locks.target.delete(&previous)
+    }
+
+    fn release(&self) -> Result<()> {
+        if self.locks.target.refuses_to_delete(&self.path)? {
+            // Shared, because restic takes it for a lock.
+            let release = Record { released: true, ..Record::new(self.lock_id, Mode::Shared) };
+            self.locks.write(&release)?;
+        }
+        Ok(())
+    }
+}
+
 /// When a lock was last renewed. The wall clock also runs while a laptop sleeps.
 #[derive(Clone)]
 pub struct Lease(Arc<Mutex<SystemTime>>);
 
 impl Lease {
     pub fn check(&self) -> Result<()> {
-        let valid = self.0.lock().is_ok_and(|at| at.elapsed().unwrap_or_default() < VALIDITY);
-        valid.then_some(()).ok_or(Error::LockExpired)
+        match self.0.lock() {
+            Ok(renewed) if renewed.elapsed().unwrap_or_default() < VALIDITY => Ok(()),
+            _ => Err(Error::LockExpired),
+        }
     }
 
     /// An expired lease stays so, because another process may have pruned meanwhile.

@@ -1,5 +1,6 @@
 //! What a backup says about its volume, and which backup a restore takes.
 
+use crate::error::{Error, Result};
 use client::api::{Segment, Snapshot, Volume};
 use rustic_core::{Id, TreeId};
 use serde::{Deserialize, Serialize};
@@ -92,6 +93,15 @@ impl Manifest {
             unix_ms: snapshot.created_unix_ms,
             ..Self::default()
         }
+    }
+
+    /// Fails if this build would misread the backup.
+    pub(crate) fn check_format(&self) -> Result<()> {
+        if self.format > FORMAT_WITH_LOST_BLOCKS {
+            let reason = format!("its format {} needs a newer release of Holdfast", self.format);
+            return Err(Error::invalid("backup", reason));
+        }
+        Ok(())
     }
 
     /// The claim, or else the name of the volume.

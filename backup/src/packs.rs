@@ -3,10 +3,25 @@
 use crate::backend::{Backend, Listing};
 use crate::error::{Error, Result};
 use crate::layout::object_path;
-use crate::lock::Mode;
+use crate::lock::{INIT_LOCKS, Mode};
 use crate::repository::Repository;
+use crate::target::TEST_OBJECTS;
 use rustic_core::repofile::IndexFile;
 use rustic_core::{FileType, Id, LimitOption, PruneOptions, RepairIndexOptions};
+
+/// What pruning has done with the data that no backup needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pruned {
+    Freed {
+        bytes: u64,
+    },
+    /// They are deleted, but take their space until the bucket expires its old versions.
+    KeptAsVersions {
+        bytes: u64,
+    },
+    /// Nothing, because these credentials cannot delete.
+    AppendOnly,
+}
 
 /// What the index says, beside what the target has.
 #[derive(Default)]
@@ -76,17 +91,21 @@ impl Repository {
         backend.explain(rustic.repair_index(&RepairIndexOptions::default(), false))
     }
 
-    /// Frees the space of deleted and interrupted backups, and returns the bytes freed. About 5 % of
-    /// the repository may remain unused.
+    /// Deletes the data of deleted and interrupted backups. About 5 % of the repository may remain unused.
     ///
     /// # Errors
     /// [`Error::Locked`] if backups or restores keep running. Damage stops it before it deletes.
-    pub fn prune(&self) -> Result<u64> {
+    pub fn prune(&self) -> Result<Pruned> {
+        if self.target.is_append_only()? {
+            return Ok(Pruned::AppendOnly);
+        }
         let (backend, _lock) = self.lock(Mode::Exclusive)?;
         let stored = || {
             Ok::<u64, Error>(backend.listing(FileType::Pack)?.into_values().map(u64::from).sum())
         };
         self.target.delete_partial_files()?;
+        self.target.delete_old(TEST_OBJECTS)?;
+        self.target.delete_old(INIT_LOCKS)?;
         // `rustic_core` overlooks unindexed packs unless it has to rewrite the index anyway.
         self.adopt_packs(&backend)?;
         backend.update_catalog(&[], &[])?;
@@ -106,6 +125,10 @@ impl Repository {
                 }
             }
         }
-        Ok(before.saturating_sub(stored()?))
+        let bytes = before.saturating_sub(stored()?);
+        if self.target.is_versioned() {
+            return Ok(Pruned::KeptAsVersions { bytes });
+        }
+        Ok(Pruned::Freed { bytes })
     }
 }

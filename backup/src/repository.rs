@@ -3,12 +3,12 @@
 use crate::backend::Backend;
 use crate::error::{Error, Result};
 use crate::layout::{DATA, MANIFEST, hash, object_path};
-use crate::lock::{Lock, Locks, Mode};
+use crate::lock::{INIT_LOCKS, Lock, Locks, Mode};
 use crate::manifest::{Backup, Manifest};
-use crate::target::Target;
+use crate::target::{Target, name_wrong_setting};
 use bytes::Bytes;
 use core::time::Duration;
-use rustic_core::repofile::{BlobType, Chunker, MasterKey, Node, SnapshotFile, Tree};
+use rustic_core::repofile::{BlobType, Chunker, KeyFile, MasterKey, Node, SnapshotFile, Tree};
 use rustic_core::{
     ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
     RepositoryBackends, RepositoryOptions, TreeId,
@@ -77,7 +77,7 @@ impl Repository {
     /// [`Error::Invalid`] if the target has parts of a repository.
     pub fn create(target: &Target, password: &str) -> Result<Self> {
         // There is no key yet, and this lock has no secret.
-        let locks = Locks { target: target.clone(), folder: "holdfast/init", key: vec![0; 64] };
+        let locks = Locks { target: target.clone(), folder: INIT_LOCKS, key: vec![0; 64] };
         let lock = locks.acquire(Mode::Exclusive, LOCK_TIMEOUT)?;
         if let Some(repository) = Self::open(target, password)? {
             return Ok(repository);
@@ -89,21 +89,17 @@ impl Repository {
                 "it has the data of a repository, but not its file `config`; put that back, or use another location",
             ));
         }
-        // The key of an interrupted attempt would be tried first, and does not fit the new repository.
-        for id in backend.listing(FileType::Key)?.keys() {
-            target.quarantine(&object_path(FileType::Key, id))?;
-        }
+        let credentials = match leftover_key(&backend, password)? {
+            Some(key) => Credentials::Masterkey(key),
+            None => Credentials::password(password),
+        };
         let mut config = ConfigOptions::default();
         (config.set_chunker, config.set_chunk_size) =
             (Some(Chunker::FixedSize), "1MiB".parse().ok());
         (config.set_datapack_size, config.set_datapack_growfactor) =
             (PACK_SIZE.parse().ok(), Some(0));
         config.set_compression = Some(ZSTD_LEVEL);
-        let created = unopened(&backend)?.init(
-            &Credentials::password(password),
-            &KeyOptions::default(),
-            &config,
-        );
+        let created = unopened(&backend)?.init(&credentials, &KeyOptions::default(), &config);
         Ok(Self { target: target.clone(), key: backend.explain(created)?.key() })
     }
 
@@ -152,8 +148,15 @@ impl Repository {
     /// Their data stay until [`Self::prune`], so a restore that is running is not disturbed.
     ///
     /// # Errors
-    /// [`Error::Target`].
+    /// [`Error::Target`], or [`Error::AppendOnly`] unless `backups` is empty.
     pub fn delete(&self, backups: &[Backup]) -> Result<()> {
+        if backups.is_empty() {
+            return Ok(());
+        }
+        // A full target fails this test, but lets the backups be deleted.
+        if let Err(error @ Error::AppendOnly(_)) = self.target.check_deletable() {
+            return Err(error);
+        }
         let (backend, ids) = (
             Backend::new(&self.target, None),
             Vec::from_iter(backups.iter().map(|it| it.snapshot)),
@@ -201,18 +204,19 @@ impl Repository {
     }
 }
 
-/// `object_store` has no typed errors for listings, so this looks for the codes of S3.
-fn name_wrong_setting(error: Error) -> Error {
-    let text = error.to_string();
-    let causes = [
-        ("NoSuchBucket", "target", "the bucket does not exist; create it, or correct its name"),
-        ("InvalidAccessKeyId", "AWS_ACCESS_KEY_ID", "the server does not know it"),
-        ("SignatureDoesNotMatch", "AWS_SECRET_ACCESS_KEY", "it does not belong to the access key"),
-        ("AuthorizationHeaderMalformed", "AWS_REGION", "it is not the region of the bucket"),
-        ("AccessDenied", "target", "access is denied; check the bucket's name and the credentials"),
-    ];
-    let cause = causes.into_iter().find(|(code, ..)| text.contains(code));
-    cause.map_or(error, |(_, field, reason)| Error::invalid(field, reason))
+/// The master key that an interrupted attempt to create the repository has stored under `password`. It is
+/// used again: beside a new one, it might be tried first, and an append-only target cannot delete it.
+fn leftover_key(backend: &Backend, password: &str) -> Result<Option<MasterKey>> {
+    for id in backend.listing(FileType::Key)?.keys() {
+        let file = serde_json::from_slice::<KeyFile>(&backend.verified(FileType::Key, id)?)
+            .map_err(|_| Error::Damaged(object_path(FileType::Key, id)))?;
+        if let Ok(key) = file.key_from_password(&password) {
+            let mut master = MasterKey::new();
+            (master.encrypt, master.mac.k, master.mac.r) = key.to_keys();
+            return Ok(Some(master));
+        }
+    }
+    Ok(None)
 }
 
 /// The contents of backups. Everything that it returns has the hash under which it was stored.

@@ -3,7 +3,7 @@
 use crate::cluster::retrying;
 use crate::error::{Error, Result};
 use crate::layout::SEGMENTS;
-use crate::manifest::{Backup, FORMAT_WITH_LOST_BLOCKS, Manifest};
+use crate::manifest::{Backup, Manifest};
 use crate::repository::{Files, Progress, Repository};
 use client::Client;
 use client::api::import_request::Part;
@@ -62,12 +62,8 @@ fn check_fit(manifest: &Manifest, volume: &Volume) -> Result<()> {
             format!("{found} does not suit the backup; accepted: {accepted}"),
         ))
     };
-    if manifest.format > FORMAT_WITH_LOST_BLOCKS {
-        Err(Error::invalid(
-            "backup",
-            format!("its format {} needs a newer release of Holdfast", manifest.format),
-        ))
-    } else if volume.size_bytes < manifest.size_bytes {
+    manifest.check_format()?;
+    if volume.size_bytes < manifest.size_bytes {
         refuse(
             "size",
             format_size(volume.size_bytes),

@@ -1,19 +1,22 @@
 //! A bucket or a directory, as a store of whole objects.
 
+mod directory;
+mod refusal;
+mod s3;
+
+pub(crate) use refusal::{is_refusal, name_wrong_setting};
+
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use core::ops::Range;
 use core::time::Duration;
 use futures::TryStreamExt as _;
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::local::LocalFileSystem;
-use object_store::prefix::PrefixStore;
-use object_store::{
-    Certificate, ClientOptions, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload,
-};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, PutPayload};
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock};
+use std::time::SystemTime;
 use std::{fs, io};
 use tokio::runtime::{Builder, Runtime};
 
@@ -28,16 +31,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
 
 /// Enough for a pack at 0.3 Mbit/s.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
-const ACCEPTED: &str = "a directory, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]";
-/// The first two are required.
-const SETTINGS: [(&str, AmazonS3ConfigKey); 6] = [
-    ("AWS_ACCESS_KEY_ID", AmazonS3ConfigKey::AccessKeyId),
-    ("AWS_SECRET_ACCESS_KEY", AmazonS3ConfigKey::SecretAccessKey),
-    ("AWS_SESSION_TOKEN", AmazonS3ConfigKey::Token),
-    ("AWS_DEFAULT_REGION", AmazonS3ConfigKey::DefaultRegion),
-    ("AWS_REGION", AmazonS3ConfigKey::Region),
-    ("AWS_ENDPOINT_URL", AmazonS3ConfigKey::Endpoint),
-];
+/// The folder of the objects with which a target is tested.
+pub(crate) const TEST_OBJECTS: &str = "holdfast/probe";
 
 /// Where a repository is stored. It is cheap to clone.
 #[derive(Clone)]
@@ -45,6 +40,8 @@ pub struct Target {
     location: String,
     directory: Option<PathBuf>,
     store: Arc<dyn ObjectStore>,
+    /// Whether a write has been answered with a version id.
+    is_versioned: Arc<AtomicBool>,
 }
 
 impl Target {
@@ -54,74 +51,32 @@ impl Target {
     /// # Errors
     /// [`Error::Invalid`].
     pub fn new(location: &str, settings: &BTreeMap<String, String>) -> Result<Self> {
-        let refused = || {
-            Error::invalid("target", format!("{location:?} is not accepted; accepted: {ACCEPTED}"))
-        };
-        if location.split('/').next().is_none_or(|first| !first.contains(':')) {
-            return Self::directory(&std::path::absolute(location).map_err(|_| refused())?);
+        let has_scheme = location.split('/').next().is_some_and(|first| first.contains(':'));
+        if has_scheme {
+            let url = location.strip_prefix("s3:").unwrap_or(location).trim_end_matches('/');
+            let address = s3::Address::parse(url, settings).ok_or_else(|| malformed(location))?;
+            let store = s3::store(address, settings, REQUEST_TIMEOUT)?;
+            return Ok(Self::of(format!("s3:{url}"), store));
         }
-        let url = location.strip_prefix("s3:").unwrap_or(location).trim_end_matches('/');
-        let (endpoint, path) = match url.split_once("//").ok_or_else(refused)? {
-            ("", path) => (None, path),
-            (scheme @ ("http:" | "https:"), rest) => {
-                let (host, path) = rest.split_once('/').ok_or_else(refused)?;
-                (Some(format!("{scheme}//{host}")), path)
-            }
-            _ => return Err(refused()),
-        };
-        let endpoint = endpoint.or_else(|| settings.get("AWS_ENDPOINT_URL").cloned());
-        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._:/[]".contains(c);
-        let is_url = |text: &String| {
-            text.chars().all(is_plain) && reqwest::Url::parse(text).is_ok_and(|it| it.has_host())
-        };
-        if bucket.is_empty() || !path.chars().all(is_plain) || !endpoint.iter().all(is_url) {
-            return Err(refused());
-        }
-        let builder = endpoint.into_iter().fold(s3(settings)?, AmazonS3Builder::with_endpoint);
-        let store = builder
-            .with_bucket_name(bucket)
-            .build()
-            .map_err(|error| Error::invalid("target", error))?;
-        Ok(Self::of(format!("s3:{url}"), PrefixStore::new(store, prefix)))
-    }
-
-    /// Only the last component may be missing, so that a mistyped path is not created.
-    fn directory(path: &Path) -> Result<Self> {
-        let refused = || {
-            Error::invalid(
-                "target",
-                format!("{} is not a directory, nor a new name in one", path.display()),
-            )
-        };
-        let new = || {
-            Some(
-                path.parent()?
-                    .canonicalize()
-                    .ok()
-                    .filter(|it| it.is_dir())?
-                    .join(path.file_name()?),
-            )
-        };
-        let path = path
-            .canonicalize()
-            .ok()
-            .or_else(new)
-            .filter(|it| it.is_dir() || !it.exists())
-            .ok_or_else(refused)?;
-        let prefix = object_store::path::Path::from_absolute_path(&path).map_err(|_| refused())?;
-        let store = PrefixStore::new(LocalFileSystem::new().with_fsync(true), prefix);
-        Ok(Self { directory: Some(path.clone()), ..Self::of(path.display().to_string(), store) })
+        let path = std::path::absolute(location).map_err(|_| malformed(location))?;
+        let path = directory::resolve(&path)?;
+        let target = Self::of(path.display().to_string(), directory::store(&path)?);
+        Ok(Self { directory: Some(path), ..target })
     }
 
     pub(crate) fn of(location: String, store: impl ObjectStore) -> Self {
-        Self { location, directory: None, store: Arc::new(store) }
+        Self { location, directory: None, store: Arc::new(store), is_versioned: Arc::default() }
     }
 
     /// The location in its canonical form.
     #[must_use]
     pub fn location(&self) -> &str {
         &self.location
+    }
+
+    /// Whether deleted objects stay as old versions, and so keep their space. It is known after a write.
+    pub(crate) fn is_versioned(&self) -> bool {
+        self.is_versioned.load(Ordering::Relaxed)
     }
 
     fn failed(&self, error: object_store::Error) -> Error {
@@ -150,7 +105,8 @@ impl Target {
     /// Asks for the object by its name. No object of ours is empty, but some servers describe a
     /// folder as one.
     pub(crate) fn size(&self, path: &str) -> Result<Option<u64>> {
-        Ok(self.find(self.store.head(&path.into()))?.map(|it| it.size).filter(|size| *size > 0))
+        let object = self.find(self.store.head(&path.into()))?;
+        Ok(object.map(|object| object.size).filter(|size| *size > 0))
     }
 
     /// The result may be incomplete.
@@ -160,16 +116,78 @@ impl Target {
             .map_err(|error| self.failed(error))
     }
 
-    /// Returns when the object is durable.
+    /// Returns when the object is durable. An append-only target may refuse to replace an object, so
+    /// nothing but a hint is written under a name that is in use: see [`Self::put_hint`].
     pub(crate) fn put(&self, path: &str, bytes: impl Into<PutPayload>) -> Result<()> {
-        RUNTIME
+        let written = RUNTIME
             .block_on(self.store.put(&path.into(), bytes.into()))
-            .map(drop)
-            .map_err(|error| self.failed(error))
+            .map_err(|error| self.failed(error))?;
+        // A bucket whose versioning is suspended answers "null".
+        if written.version.is_some_and(|version| version != "null") {
+            self.is_versioned.store(true, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
+    /// Writes an object that may be out of date. If the target refuses to replace it, it stays as it is.
+    pub(crate) fn put_hint(&self, path: &str, bytes: impl Into<PutPayload>) -> Result<()> {
+        match self.put(path, bytes) {
+            Err(error) if is_refusal(&error) && self.size(path)?.is_some() => Ok(()),
+            written => written,
+        }
+    }
+
+    /// Fails with [`Error::AppendOnly`] if the target refuses. [`Self::is_append_only`] tells in advance.
     pub(crate) fn delete(&self, path: &str) -> Result<()> {
-        self.find(self.store.delete(&path.into())).map(drop)
+        match self.find(self.store.delete(&path.into())) {
+            Err(error) if is_refusal(&error) => Err(Error::AppendOnly(self.location.clone())),
+            deleted => deleted.map(drop),
+        }
+    }
+
+    /// Deletes an object, and returns `true` if the target refuses.
+    pub(crate) fn refuses_to_delete(&self, path: &str) -> Result<bool> {
+        match self.delete(path) {
+            Ok(()) => Ok(false),
+            Err(Error::AppendOnly(_)) => Ok(true),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Writes an object under a new name, and returns its path.
+    pub(crate) fn put_test_object(&self, content: &'static [u8]) -> Result<String> {
+        let path = format!("{TEST_OBJECTS}/{}", rustic_core::Id::random().to_hex().as_str());
+        self.put(&path, content)?;
+        Ok(path)
+    }
+
+    /// Whether these credentials cannot delete. It writes an object to find out, because a retention rule
+    /// protects only those that exist.
+    pub(crate) fn is_append_only(&self) -> Result<bool> {
+        // An object is written to a directory by renaming it, which needs the right to delete.
+        if self.directory.is_some() {
+            return Ok(false);
+        }
+        self.refuses_to_delete(&self.put_test_object(b"Can this object be deleted?\n")?)
+    }
+
+    /// Fails with [`Error::AppendOnly`] before an operation that has to delete changes anything.
+    pub(crate) fn check_deletable(&self) -> Result<()> {
+        if self.is_append_only()? {
+            return Err(Error::AppendOnly(self.location.clone()));
+        }
+        Ok(())
+    }
+
+    /// Deletes the objects of a folder that are too old to belong to a request in progress.
+    pub(crate) fn delete_old(&self, folder: &str) -> Result<()> {
+        for object in self.list(folder)? {
+            let age = SystemTime::from(object.last_modified).elapsed().unwrap_or_default();
+            if age > REQUEST_TIMEOUT {
+                self.delete(object.location.as_ref())?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes an object out of the repository, in a way that an administrator can undo.
@@ -182,82 +200,26 @@ impl Target {
     /// Keeps writes from going to the disk below a share that was unmounted.
     pub(crate) fn check_mounted(&self) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        let explain = |error: io::Error| {
-            io::Error::new(
-                error.kind(),
-                format!("config: {error}; check that the directory is mounted"),
-            )
-        };
-        fs::metadata(directory.join("config"))
-            .map(drop)
-            .map_err(|error| self.failed_locally(explain(error)))
+        if let Err(error) = fs::metadata(directory.join("config")) {
+            let advice = format!("config: {error}; check that the directory is mounted");
+            return Err(self.failed_locally(io::Error::new(error.kind(), advice)));
+        }
+        Ok(())
     }
 
     fn failed_locally(&self, error: io::Error) -> Error {
         self.failed(object_store::Error::Generic { store: "directory", source: error.into() })
     }
 
-    /// Deletes the files `NAME#NUMBER` that killed writers have left in a directory. Listings omit them.
+    /// Deletes the files that killed writers have left in a directory. The caller has the exclusive lock.
     pub(crate) fn delete_partial_files(&self) -> Result<()> {
         let Some(directory) = &self.directory else { return Ok(()) };
-        let folders = ["data", "index", "snapshots", "keys", "holdfast", "locks"];
-        folders
-            .iter()
-            .try_for_each(|it| sweep(&directory.join(it)))
+        directory::delete_partial_files(directory, REQUEST_TIMEOUT)
             .map_err(|error| self.failed_locally(error))
     }
 }
 
-fn sweep(folder: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(folder).into_iter().flatten() {
-        let (entry, is_ours) =
-            (entry?, |name: &str| name == "snapshots" || name.parse::<rustic_core::Id>().is_ok());
-        if entry.file_type()?.is_dir() {
-            sweep(&entry.path())?;
-        } else if entry
-            .file_name()
-            .to_string_lossy()
-            .split_once('#')
-            .is_some_and(|(name, _)| is_ours(name))
-        {
-            // Locks are written at any time.
-            let age =
-                entry.metadata().and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
-            if !folder.ends_with("locks") || age > Some(REQUEST_TIMEOUT) {
-                fs::remove_file(entry.path())?;
-            }
-        }
-    }
-    Ok(())
-}
-
-fn s3(settings: &BTreeMap<String, String>) -> Result<AmazonS3Builder> {
-    // An error means that there is a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let mut options = ClientOptions::new().with_allow_http(true).with_timeout(REQUEST_TIMEOUT);
-    if let Some(pem) = settings.get("CA_CERTIFICATE") {
-        let parsed =
-            Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
-        let parsed = parsed
-            .ok_or_else(|| Error::invalid("CA_CERTIFICATE", "accepted: certificates in PEM"))?;
-        options = parsed.into_iter().fold(options, ClientOptions::with_root_certificate);
-    }
-    let mut builder =
-        AmazonS3Builder::new().with_client_options(options).with_disable_bulk_delete(true);
-    for (index, (name, key)) in SETTINGS.into_iter().enumerate() {
-        match settings.get(name).map(|value| value.trim()) {
-            Some(value) if value.contains(char::is_control) => {
-                return Err(Error::invalid(name, "it must be one line"));
-            }
-            Some(value) => builder = builder.with_config(key, value),
-            None if index < 2 => {
-                return Err(Error::invalid(
-                    name,
-                    "it is missing; set it in the target's Secret, in --s3-credentials or in the environment",
-                ));
-            }
-            None => {}
-        }
-    }
-    Ok(builder)
+fn malformed(location: &str) -> Error {
+    const ACCEPTED: &str = "a directory, s3:https://HOST/BUCKET[/PREFIX] or s3://BUCKET[/PREFIX]";
+    Error::invalid("target", format!("{location:?} is not accepted; accepted: {ACCEPTED}"))
 }

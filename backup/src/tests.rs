@@ -1,6 +1,9 @@
 //! A repository under faults of its target and of its source. tests/e2e has real servers and volumes.
 #![allow(clippy::unwrap_used)]
 
+mod append_only;
+mod s3;
+mod serve;
 mod store;
 
 use crate::backend::Backend;
@@ -179,7 +182,7 @@ fn only_changes_are_read_and_each_backup_stands_alone() {
     fixture.back_up("a.cd", 2).unwrap();
     assert_eq!(fixture.contents(), history.map(|(data, _)| data));
     fixture.repository.delete(&fixture.repository.list().unwrap()[..2]).unwrap();
-    assert!(fixture.repository.prune().unwrap() > 0);
+    assert!(matches!(fixture.repository.prune().unwrap(), crate::Pruned::Freed { bytes: 1.. }));
     assert_eq!(fixture.contents(), ["a.cd", "abcd.e", "......"]);
 }
 

@@ -41,7 +41,11 @@ impl KeyFiles {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>> {
+/// Reads a passphrase from a file, or for "-" from a line of standard input.
+///
+/// # Errors
+/// If it cannot be read, or is empty.
+pub fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = if path == "-" {
         let tethered = std::env::args_os().any(|word| word == "--tethered");

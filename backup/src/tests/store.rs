@@ -5,9 +5,10 @@ use object_store::memory::InMemory;
 use object_store::path::Path;
 use object_store::{
     CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    ObjectStoreExt as _, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use std::future::ready;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,6 +23,10 @@ pub enum Fault {
     Hides(&'static str),
     /// Writes to this folder are acknowledged and dropped.
     Drops(&'static str),
+    /// No object can be deleted or replaced.
+    AppendOnly,
+    /// A ranged read returns the whole object.
+    IgnoresRanges,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -29,12 +34,17 @@ pub struct Store {
     pub objects: Arc<InMemory>,
     /// With the requests since it was set.
     fault: Arc<Mutex<(Fault, usize)>>,
+    bytes_read: Arc<AtomicU64>,
 }
 
 impl Store {
     /// Returns the number of requests since the last call.
     pub fn set(&self, fault: Fault) -> usize {
         core::mem::replace(&mut *self.fault.lock().unwrap(), (fault, 0)).1
+    }
+
+    pub fn bytes_read(&self) -> u64 {
+        self.bytes_read.load(Ordering::Relaxed)
     }
 
     pub fn fork(&self) -> Self {
@@ -57,6 +67,10 @@ impl Store {
     }
 }
 
+fn denied(path: &Path) -> object_store::Error {
+    object_store::Error::PermissionDenied { path: path.to_string(), source: "append-only".into() }
+}
+
 impl core::fmt::Display for Store {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         self.objects.fmt(f)
@@ -75,13 +89,21 @@ impl ObjectStore for Store {
             Fault::Drops(folder) if path.as_ref().starts_with(folder) => {
                 InMemory::new().put_opts(path, payload, options).await
             }
+            Fault::AppendOnly if self.objects.head(path).await.is_ok() => Err(denied(path)),
             _ => self.objects.put_opts(path, payload, options).await,
         }
     }
 
-    async fn get_opts(&self, path: &Path, options: GetOptions) -> Result<GetResult> {
-        self.request()?;
-        self.objects.get_opts(path, options).await
+    async fn get_opts(&self, path: &Path, mut options: GetOptions) -> Result<GetResult> {
+        if let Fault::IgnoresRanges = self.request()? {
+            options.range = None;
+        }
+        let is_head = options.head;
+        let found = self.objects.get_opts(path, options).await?;
+        if !is_head {
+            self.bytes_read.fetch_add(found.range.end - found.range.start, Ordering::Relaxed);
+        }
+        Ok(found)
     }
 
     fn delete_stream(
@@ -89,8 +111,11 @@ impl ObjectStore for Store {
         paths: BoxStream<'static, Result<Path>>,
     ) -> BoxStream<'static, Result<Path>> {
         let store = self.clone();
-        self.objects
-            .delete_stream(paths.and_then(move |path| ready(store.request().map(|_| path))).boxed())
+        let permit = move |path| match store.request()? {
+            Fault::AppendOnly => Err(denied(&path)),
+            _ => Ok(path),
+        };
+        self.objects.delete_stream(paths.and_then(move |path| ready(permit(path))).boxed())
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {

@@ -5,7 +5,7 @@ use crate::confirm::Confirmation;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use anyhow::{Context as _, Result, ensure};
-use backup::{Backup, Depth, Manifest, Problem, Repository};
+use backup::{Backup, Depth, Manifest, Problem, Pruned, Repository};
 use client::backup::{Retention, parse_age};
 use core::num::NonZeroUsize;
 use core::time::Duration;
@@ -151,10 +151,24 @@ fn remove(
         .ask("Delete these backups permanently?")?
     {
         repository.delete(backups)?;
-        let freed = repository
+        let pruned = repository
             .prune()
             .context("the unused space is left for the next `holdfast backup prune`")?;
-        eprintln!("Backups deleted: {}. Space freed: {}.", backups.len(), size(freed));
+        eprintln!("Backups deleted: {}. {}", backups.len(), describe_space(pruned));
     }
     Ok(())
+}
+
+fn describe_space(pruned: Pruned) -> String {
+    match pruned {
+        Pruned::Freed { bytes } => format!("Space freed: {}.", size(bytes)),
+        Pruned::KeptAsVersions { bytes } => format!(
+            "The bucket is versioned, so {} stay in it until its lifecycle rule expires old versions.",
+            size(bytes)
+        ),
+        Pruned::AppendOnly => {
+            "The target is append-only, so unused data stay until it is pruned with other credentials."
+                .to_owned()
+        }
+    }
 }

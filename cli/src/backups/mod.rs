@@ -2,8 +2,10 @@
 
 mod create;
 mod maintain;
+mod probe;
 mod repository;
 mod restore;
+mod serve;
 
 use crate::output::Output;
 use crate::target::TargetOptions;
@@ -21,6 +23,13 @@ pub enum BackupCommand {
     ///
     /// No volume is ever overwritten. If a restore is interrupted, the same command continues it.
     Restore(restore::RestoreArguments),
+    /// Serve a backup as a disk over NBD, to get single files out of it. This needs no cluster.
+    ///
+    /// Only what is read is fetched. Writes are kept in memory, so that a filesystem can replay its
+    /// journal, and never reach the target. Stop it with Ctrl-C.
+    Serve(serve::ServeArguments),
+    /// Test a target: write, read a range, list and delete, and try the key. This needs no cluster.
+    Probe(probe::ProbeArguments),
     /// List the backups in a target. This needs no cluster.
     List(maintain::ListArguments),
     /// Find damaged and missing objects, and name the backups that need them.
@@ -42,6 +51,8 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
         BackupCommand::Upload(it) => create::upload(&options, &it, output),
         BackupCommand::Restore(it) => restore::restore(&options, &it, output),
         BackupCommand::Download(it) => restore::download(&options, &it, output),
+        BackupCommand::Serve(arguments) => serve::serve(&arguments),
+        BackupCommand::Probe(arguments) => probe::probe(&arguments, output),
         BackupCommand::List(it) => maintain::list(&it, output),
         BackupCommand::Check(it) => maintain::check(&it, output),
         BackupCommand::Delete(it) => maintain::delete(&it, output),
@@ -53,7 +64,9 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
 /// The exit status for a failed command, from which the controller of a mover's Job learns the cause.
 pub fn exit_status(error: &anyhow::Error) -> ExitCode {
     match error.downcast_ref() {
-        Some(backup::Error::Invalid { .. }) => client::backup::EXIT_INVALID.into(),
+        Some(backup::Error::Invalid { .. } | backup::Error::AppendOnly(_)) => {
+            client::backup::EXIT_INVALID.into()
+        }
         Some(backup::Error::MissedChanges { .. }) => client::backup::EXIT_MISSED_CHANGES.into(),
         _ => ExitCode::FAILURE,
     }

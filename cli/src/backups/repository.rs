@@ -61,14 +61,19 @@ impl RepositoryOptions {
         self.open_or_create(Err("check its name, and that it is mounted"))
     }
 
-    /// `create` is the advice to give if a missing repository must not be created.
-    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
+    /// The key, without the white space that restic removes from a password file.
+    pub fn key(&self) -> Result<String> {
         let text = fs::read_to_string(&self.key_file).map_err(|error| {
             invalid("key", format!("{error}; --key-file, or `key` in the target's Secret, needs text such as from `openssl rand -base64 32`"))
         })?;
-        // As restic reads a password file.
         let key = text.trim_start_matches('\u{feff}').trim();
         ensure!(!key.is_empty(), invalid("key", "it is empty".into()));
+        Ok(key.to_owned())
+    }
+
+    /// `create` is the advice to give if a missing repository must not be created.
+    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
+        let key = &self.key()?;
         let target = self.target()?;
         if let Some(repository) = Repository::open(&target, key)? {
             return Ok(repository);

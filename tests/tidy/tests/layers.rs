@@ -82,7 +82,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
     ("health", &["types", "client"]),
-    ("backup", &["types", "client"]),
+    ("backup", &["types", "client", "encryption"]),
     ("cli", &["types", "health", "client", "backup"]),
     ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),

@@ -4,6 +4,7 @@ use super::support::{MIB, S3, Site};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, RestoreBegin};
 use client::credentials::{Credentials, Registrar, Subject, enrolment};
+use std::os::unix::process::ExitStatusExt as _;
 
 const WITHOUT_HOLDFAST: &str = "Restore without Holdfast";
 
@@ -24,7 +25,9 @@ fn round_trip(site: &Site) {
 async fn s3_servers_store_backups_that_restic_restores() {
     let mut site = Site::new(32).await;
     site.write(0, 20);
-    for (kind, target) in [("seaweedfs", S3), ("minio", "s3:http://127.0.0.1:9000/backups")] {
+    let servers =
+        [("seaweedfs", S3), ("rclone", S3), ("minio", "s3:http://127.0.0.1:9000/backups")];
+    for (kind, target) in servers {
         let server = site.sh(&format!("s3-server {kind} {kind}"));
         site.target = target;
         site.refused(
@@ -36,13 +39,18 @@ async fn s3_servers_store_backups_that_restic_restores() {
             "AWS_SECRET_ACCESS_KEY: ",
         );
         site.refused("env -u AWS_ACCESS_KEY_ID holdfast backup create db", "AWS_ACCESS_KEY_ID: ");
+        let probed = site.sh("holdfast --json backup probe");
+        assert_eq!(probed, r#"{"append_only":false,"has_repository":false,"versioned":false}"#);
         round_trip(&site);
+        site.refused("holdfast backup probe --key-file <(echo wrong)", "key: ");
         site.kill_server(&server);
     }
+    site.refused("holdfast backup probe", "Connection refused");
     site.sh("cd minio/certs; openssl req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj /CN=s3 \
              -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE; s3-server minio ..");
     site.target = "s3:https://127.0.0.1:9000/backups";
     site.sh("env | grep ^AWS_ >s3.env; AWS_ACCESS_KEY_ID= holdfast backup check --s3-credentials s3.env --ca-file minio/certs/public.crt");
+    site.refused("holdfast backup probe", "CA_CERTIFICATE: ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -78,8 +86,13 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
     site.sh("holdfast backup prune --keep-last 1 --yes; restic tag --add checked; holdfast backup check --repair");
     assert_eq!(site.backup("list db").len(), 1);
 
+    let mut running = site.spawn("create db --full --bandwidth-limit 1Ki");
+    site.sh("until ls target/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done; restic unlock; ls target/locks/*");
+    running.kill().unwrap();
+    assert_eq!(running.wait().unwrap().signal(), Some(9), "`restic unlock` has not ended it");
+
     // restic keeps its lock until its input ends.
-    site.sh("mkfifo input; restic backup --stdin <input & exec 3>input
+    site.sh("holdfast backup check --quick; mkfifo input; restic backup --stdin <input & exec 3>input
              until ls target/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done
              holdfast backup check --quick
              holdfast backup prune 2>prune.log 3>&- & until grep -q waiting prune.log; do kill -0 $!; sleep 0.1; done

@@ -3,4 +3,6 @@
 mod commands;
 mod faults;
 mod interrupted;
+mod ransomware;
+mod single_files;
 mod support;

@@ -20,7 +20,10 @@ pub struct Site {
 impl Site {
     /// `db` is attached to node 1.
     pub async fn new(size_mib: u64) -> Self {
-        let tools = lab::exec::run(&format!("{SCRIPTS}/tools"), &["restic", "weed", "minio"]);
+        let tools = lab::exec::run(
+            &format!("{SCRIPTS}/tools"),
+            &["restic", "weed", "minio", "mc", "rclone"],
+        );
         let tools = tools.unwrap().trim().to_owned();
         let lab = e2e::lab(3).await.unwrap();
         let volume = e2e::volume(&lab, "db", size_mib * MIB).await.unwrap();
@@ -49,6 +52,8 @@ impl Site {
         command
             .current_dir(&self.lab.layout.dir)
             .env("PATH", format!("/usr/bin:/usr/sbin:{}:{SCRIPTS}", self.tools))
+            // rclone does not start with it.
+            .env_remove("AWS_CA_BUNDLE")
             .envs([
                 ("DB", self.device.as_str()),
                 ("HOLDFAST_BACKUP_TARGET", self.target),

@@ -11,5 +11,6 @@ metadata: {name: nightly}
 spec:
   target: offsite
   schedule: "30 2 * * *"
+  timeZone: Europe/Berlin
   selector: {matchLabels: {app: pg}}
   retention: {keepLast: 7, keepWithin: 30d}

@@ -35,6 +35,8 @@ fn fields(object: &Value) -> &'static str {
         }
         "StorageClass" => "provisioner",
         "Node" => "spec.taints spec.unschedulable status.conditions status.nodeInfo",
+        "BackupSchedule" | "SnapshotSchedule" => "spec status",
+        "BackupTarget" => "spec.secretName status",
         "Event" => "type reason message count involvedObject lastTimestamp eventTime series",
         _ => "",
     }
@@ -86,7 +88,12 @@ pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubern
         namespace.map_or("--all-namespaces".to_owned(), |name| format!("--namespace={name}"));
     let kinds =
         ["pods,persistentvolumeclaims,events,persistentvolumes,storageclasses,nodes", &scope];
-    let objects = kubectl.query_list(&kinds).await?.iter().map(reduce).collect();
+    let ours =
+        ["backupschedules.holdfast.dev,snapshotschedules.holdfast.dev,backuptargets.holdfast.dev"];
+    let (objects, schedules) = tokio::join!(kubectl.query_list(&kinds), kubectl.query_list(&ours));
+    // These kinds do not exist if backups are disabled.
+    let schedules = schedules.unwrap_or_default();
+    let objects = objects?.iter().chain(&schedules).map(reduce).collect();
     let mut unready =
         containers(&kubectl.query_list(&["pods", "--all-namespaces", "-l", LABEL]).await?);
     unready.retain(|container| !container.ready && !container.previous);

@@ -8,7 +8,7 @@ use health::why::{Answer, Finding};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct WhyArguments {
-    /// A pod, claim, volume or node; or an error code or message.
+    /// A pod, claim, volume, node, schedule or backup target; or an error code or message.
     ///
     /// Names have the form KIND/NAMESPACE/NAME, where kind and namespace are optional: for example
     /// pg-0, shop/pg-0 or pod/shop/pg-0.

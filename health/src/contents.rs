@@ -15,7 +15,7 @@ const FOR_VOLUMES: &str =
 const FOR_SNAPSHOTS: &str = "Delete snapshots; `holdfast space` shows what each would free.";
 const FOR_BACKUPS: &str = "The snapshot of the last backup keeps all that was overwritten since. Back up more often, \
     or delete its group `holdfast-backup/…` with `holdfast snapshot delete --group`; the next backup then reads \
-    everything.";
+    everything. On Kubernetes, that happens by itself when the pool is 90% full.";
 const FOR_ORPHANS: &str =
     "Run `holdfast orphan list`, and `holdfast orphan delete` for those that you do not need.";
 

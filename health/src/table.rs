@@ -9,6 +9,7 @@ pub const SECTIONS: &[(&str, &[Cause])] = &[
     ("Claims", CLAIMS),
     ("Pods", PODS),
     ("Snapshots and replicas", SNAPSHOTS),
+    ("Schedules and backup targets", BACKUPS),
     ("Nodes", NODES),
     ("Any request", REQUESTS),
 ];
@@ -271,6 +272,8 @@ const SNAPSHOTS: &[Cause] = &[
          were restored this way, run `holdfast volume salvage VOLUME`.",
     ),
 ];
+
+const BACKUPS: &[Cause] = &[TARGET_FAILS, SCHEDULE_INVALID, SCHEDULE_FAILS, NO_STATUS];
 
 const NODES: &[Cause] = &[
     Cause::new(
@@ -580,6 +583,29 @@ pub const OWN_WARNING: Cause = Cause::new(
     "A replicator has raised this warning within the last ten minutes.",
     "Do what the message says. `holdfast events` shows when it was raised, and what has happened \
      since.",
+);
+pub const TARGET_FAILS: Cause = Cause::new(
+    "a BackupTarget is `Failing`",
+    "Its last test could not write, read or list it, or could not open its repository.",
+    "Correct the Secret, the address or the server, as the error says. The test is repeated within \
+     ten minutes, or at once after `kubectl annotate backuptarget TARGET --overwrite \
+     holdfast.dev/run-now=$(date +%s)`.",
+);
+pub const SCHEDULE_INVALID: Cause = Cause::new(
+    "a schedule has an error that starts with `spec.`",
+    "That field is invalid, names a target that does not exist, or selects no claim.",
+    "Correct the field. The schedule then runs at once.",
+);
+pub const SCHEDULE_FAILS: Cause = Cause::new(
+    "a schedule is `Failing`",
+    "A group of claims, verifying or pruning has failed. The rest of the schedule goes on.",
+    "Fix what the error names. The step is repeated within ten minutes, and a backup continues \
+     where it stopped. `kubectl describe` shows all errors of the schedule.",
+);
+pub const NO_STATUS: Cause = Cause::new(
+    "a schedule or a BackupTarget has no state",
+    "The controllers give it one within seconds.",
+    "Check that the `holdfast-controller` pods are running.",
 );
 pub const UNKNOWN: Cause = Cause::new(
     "any other message",

@@ -62,6 +62,11 @@ impl Reason {
     /// It has no `node`, because the job's source may be at fault as well as its target.
     pub(crate) fn of_stalled_job(job: &StalledJob) -> Self {
         let StalledJob { kind, subject, last_error, .. } = job;
+        if kind == "schedule" {
+            let text = format!("schedule {subject} fails: {last_error}");
+            let next = format!("Fix what the error names; `holdfast why {subject}` has advice.");
+            return Self { next, ..Self::new(Condition::JobStalled, text) };
+        }
         let minutes = job.stalled_seconds / 60;
         let mut text = format!("the {kind} of {subject} has made no progress for {minutes} min");
         if !last_error.is_empty() {

@@ -4,6 +4,7 @@
 //! explanation. Current state takes precedence over Events, because Events outlive their causes:
 //! they are consulted only for objects that are still waiting.
 
+mod backups;
 mod failover;
 mod pending;
 #[cfg(test)]
@@ -34,8 +35,8 @@ const SHORT_ID: usize = 8;
 pub enum Error {
     /// No object has this name.
     #[error(
-        "{0:?} is not a node, volume, pod, claim or known error; pods and claims are visible only \
-        through a kubeconfig, not through endpoints"
+        "{0:?} is not a node, volume, pod, claim, schedule or known error; Kubernetes objects are \
+        visible only through a kubeconfig, not through endpoints"
     )]
     Unknown(String),
     /// Several objects have this name. Holds an unambiguous name for each.
@@ -94,7 +95,8 @@ impl Finding {
 }
 
 /// Explains `name`, which is an error code, the text of an error, or `[KIND/][NAMESPACE/]NAME`,
-/// where KIND is pod, claim (pvc), volume (pv) or node. `seen` must list all volumes.
+/// where KIND is pod, claim (pvc), volume (pv), node, backupschedule, snapshotschedule or
+/// backuptarget. `seen` must list all volumes.
 ///
 /// # Errors
 /// If no object has this name, or several do.
@@ -130,6 +132,9 @@ impl Case<'_> {
             Some(("pvc", name)) => (Some("claim"), name),
             Some(("pv", name)) => (Some("volume"), name),
             Some((kind @ ("pod" | "claim" | "volume" | "node"), name)) => (Some(kind), name),
+            Some((kind, name)) if backups::KINDS.iter().any(|(word, _)| *word == kind) => {
+                (Some(kind), name)
+            }
             _ => (None, name),
         };
         let requested = |this| kind.is_none_or(|kind| kind == this);
@@ -156,6 +161,11 @@ impl Case<'_> {
             }
         }
         found.extend(objects("pod", "Pod").map(|o| (format!("pod/{}", full_name(o)), self.pod(o))));
+        for (word, kind) in backups::KINDS {
+            for object in objects(word, kind) {
+                found.push((format!("{word}/{name}"), backups::explain(object)));
+            }
+        }
         let member = self.seen.node(name);
         if requested("node") && (member.is_some() || self.kubernetes.find("Node", name).is_some()) {
             let name = member.map_or(name, |node| &node.name);
@@ -223,6 +233,7 @@ impl Case<'_> {
             .or_else(|| self.not_replaced(volume))
             .or_else(|| self.obstacle(volume))
             .or_else(|| self.degradation(volume))
+            .or_else(|| self.failing_schedule(&volume.claim))
             .or_else(|| self.notices(|_, id| id == volume.volume_id));
         Some(finding?.naming("VOLUME", label(volume)))
     }
@@ -240,7 +251,9 @@ impl Case<'_> {
 
     fn stalled_job(&self, volume: &Volume) -> Option<Finding> {
         let job = self.seen.stalled_jobs_of(volume).next()?;
-        Some(Finding::of_reason(&Reason::of_stalled_job(job)))
+        // The schedule knows why a backup is overdue.
+        let cause = self.failing_schedule(&volume.claim).filter(|_| job.kind == "backup");
+        cause.or_else(|| Some(Finding::of_reason(&Reason::of_stalled_job(job))))
     }
 
     fn condition(&self, volume: &Volume) -> Option<Condition> {

@@ -4,6 +4,9 @@ use client::api::ClusterView;
 use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
 use core::time::Duration;
 use health::kubernetes::text;
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use k8s::{EventSpec, EventTarget};
 use kube::api::{DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams};
 use kube::core::Request;
 use serde_json::{Value, json};
@@ -79,11 +82,45 @@ impl Api {
         Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
     }
 
-    /// The log of a pod with one container.
-    pub async fn log(&self, pod: &Value) -> Result<String> {
+    /// The time by the API server's clock, in whole seconds. Controllers that each used their own
+    /// would keep starting runs while their clocks differ.
+    pub async fn now(&self) -> Result<Timestamp> {
+        let mut request = http::Request::new(kube::client::Body::empty());
+        *request.uri_mut() = http::Uri::from_static("/version");
+        let response = tokio::time::timeout(CALL_TIMEOUT, self.kubernetes.client().send(request))
+            .await?
+            .map_err(|error| Error::Kubernetes(error.into()))?;
+        let date = response.headers().get(http::header::DATE);
+        let time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+        Ok(time.unwrap_or_else(Timestamp::now))
+    }
+
+    /// Records an Event about a claim or one of our own objects. A failure is only logged.
+    pub async fn emit(
+        &self,
+        kind: &'static str,
+        object: &Value,
+        reason: &'static str,
+        message: String,
+        warning: bool,
+    ) {
+        let uid = text(object, "/metadata/uid").into();
+        let subject = match namespace(object) {
+            "" => EventTarget::Custom { kind, name: name(object).into(), uid },
+            namespace => EventTarget::Claim(namespace.into(), name(object).into(), uid),
+        };
+        let event = EventSpec { subject, reason: reason.into(), text: message, warning };
+        if let Err(error) = self.kubernetes.emit(&event, &self.here, Timestamp::now()).await {
+            tracing::warn!(%error, "cannot emit an Event");
+        }
+    }
+
+    /// The log of a pod with one container, or its last `lines`.
+    pub async fn log(&self, pod: &Value, lines: Option<i64>) -> Result<String> {
+        let parameters = LogParams { tail_lines: lines, ..LogParams::default() };
         let pods = Request::new(within(namespace(pod), "pods"));
         let call = async {
-            let request = pods.logs(name(pod), &LogParams::default());
+            let request = pods.logs(name(pod), &parameters);
             self.kubernetes.client().request_text(request.map_err(kube::Error::BuildRequest)?).await
         };
         tokio::time::timeout(CALL_TIMEOUT, call)

@@ -1,7 +1,9 @@
 //! Finds the claims of a schedule, and groups them by pod.
 
 use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
-use crate::schedule::{Group, Schedule};
+use crate::schedule::Schedule;
+use crate::status::Group;
+use crate::target;
 use client::backup::RESTORE_ANNOTATION;
 use health::kubernetes::{claims, items, text};
 use jiff::Timestamp;
@@ -29,6 +31,7 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     let selector =
         LabelSelector::deserialize(&schedule.object["spec"]["selector"]).unwrap_or_default();
     let selector = Selector::try_from(selector).map_err(|error| refused(error.to_string()))?;
+    let selects_all = selector.selects_all();
     let mut claims = match api.list("/api/v1/persistentvolumeclaims", &selector.to_string()).await {
         Err(error) if error.has_status(400) => return Err(refused(error.to_string())),
         claims => claims?,
@@ -39,6 +42,12 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
         it["status"]["phase"] == "Bound"
             && it["metadata"]["annotations"][RESTORE_ANNOTATION].is_null()
     });
+    if schedule.takes_backups() {
+        let targets = target::list(api).await?;
+        let own = text(&schedule.object, "/spec/target");
+        let excluded = target_claims(&targets, own, selects_all);
+        claims.retain(|claim| namespace(claim) != api.namespace || !excluded.contains(name(claim)));
+    }
     let volumes = api.list(VOLUMES, "").await?;
     let ours = volumes.iter().filter(|it| it["spec"]["csi"]["driver"] == csi_common::PLUGIN_NAME);
     let ours = BTreeMap::from_iter(ours.map(|it| (name(it), it)));
@@ -53,6 +62,17 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
         })
     };
     Ok(claims.iter().filter_map(bound).collect())
+}
+
+/// The claims in Holdfast's namespace that hold backups, and that a schedule leaves out: that of its
+/// `own` target, which would grow without end, and those of the others unless a selector picks them.
+fn target_claims<'a>(targets: &'a [Value], own: &str, selects_all: bool) -> BTreeSet<&'a str> {
+    let excluded = targets.iter().filter(|target| selects_all || name(target) == own);
+    excluded
+        .filter_map(|target| {
+            target["spec"]["directory"]["persistentVolumeClaim"]["claimName"].as_str()
+        })
+        .collect()
 }
 
 pub async fn groups(api: &Api, schedule: &Schedule) -> Result<Vec<Group>> {
@@ -84,6 +104,16 @@ fn merge(mut groups: Vec<Group>, pods: &[Value]) -> Vec<Group> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn claims_of_targets_are_left_out() {
+        let targets = ["own", "other"].map(|name| {
+            let directory = json!({ "persistentVolumeClaim": { "claimName": name } });
+            json!({ "metadata": { "name": name }, "spec": { "directory": directory } })
+        });
+        assert_eq!(target_claims(&targets, "own", true), ["own", "other"].into());
+        assert_eq!(target_claims(&targets, "own", false), ["own"].into());
+    }
 
     #[test]
     fn claims_that_share_pods_form_one_group() {

@@ -1,4 +1,4 @@
-//! Runs the schedules of snapshots and backups, and fills the claims whose source is a backup.
+//! Runs the schedules of snapshots and backups, tests the targets, and fills the claims whose source is a backup.
 //!
 //! It never sees volume data or a target's key: a Job runs the data mover, with a certificate for that
 //! one purpose. All controllers run this loop without electing a leader. Every step is idempotent
@@ -7,10 +7,16 @@
 
 mod api;
 mod claims;
+mod decide;
+mod full_pools;
 mod mover;
 mod populate;
 mod run;
 mod schedule;
+mod status;
+mod step;
+mod target;
+mod timetable;
 mod upkeep;
 mod watch;
 
@@ -20,6 +26,7 @@ use client::api::job_report::Subject;
 use client::api::{JobReport, ReportJobsRequest};
 use core::time::Duration;
 use health::kubernetes::full_name;
+use jiff::Timestamp;
 use mover::Movers;
 use schedule::Schedule;
 use tokio::sync::Notify;
@@ -44,13 +51,17 @@ pub async fn run(
         let changed = Notify::new();
         tokio::join!(
             watch::notify_of_changes(api.kubernetes.client(), &changed),
-            serve(&api, &changed)
+            serve(&api, &changed),
+            full_pools::watch(&api)
         );
     } else {
-        loop {
-            sleep(UPKEEP_INTERVAL).await;
-            upkeep::run(&api, false).await.unwrap_or_else(|error| log(&error));
-        }
+        let clean_up = async {
+            loop {
+                sleep(UPKEEP_INTERVAL).await;
+                upkeep::run(&api, false).await.unwrap_or_else(|error| log(&error));
+            }
+        };
+        tokio::join!(clean_up, full_pools::watch(&api));
     }
 }
 
@@ -58,10 +69,11 @@ async fn serve(api: &Api, changed: &Notify) {
     let mut last_upkeep = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
+        let Ok(now) = api.now().await.inspect_err(log) else { continue };
         // Schedules become due on the minute.
-        let next_minute = Instant::now()
-            + Duration::from_secs(60 - jiff::Timestamp::now().as_second().unsigned_abs() % 60);
-        let pass = reconcile(api).await.inspect_err(log).unwrap_or_default();
+        let next_minute =
+            Instant::now() + Duration::from_secs(60 - now.as_second().unsigned_abs() % 60);
+        let pass = reconcile(api, now).await.inspect_err(log).unwrap_or_default();
         if pass.ended_a_run || last_upkeep.elapsed() > UPKEEP_INTERVAL {
             last_upkeep = Instant::now();
             upkeep::run(api, true).await.unwrap_or_else(|error| log(&error));
@@ -80,17 +92,28 @@ struct Pass {
     is_idle: bool,
 }
 
-async fn reconcile(api: &Api) -> Result<Pass> {
+async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
     let mut movers = Movers::list(api).await?;
     let mut results = Vec::new();
     let mut failures = Vec::new();
+    let mut has_running_steps = false;
+    for target in target::list(api).await? {
+        results.push(target::test(api, &mut movers, &target, now).await.map(|()| false));
+    }
     for schedule in Schedule::list(api).await? {
-        let result = run::advance(api, &mut movers, &schedule).await;
-        let error = result.as_ref().err().map(ToString::to_string).or_else(|| schedule.failure());
-        if let Some(error) = error {
-            failures.push((Subject::Schedule(full_name(&schedule.object)), error));
+        let before = schedule.status();
+        let result = run::advance(api, &mut movers, &schedule, now).await;
+        let status = result.as_ref().unwrap_or(&before);
+        let subject = Subject::Schedule(full_name(&schedule.object));
+        match &result {
+            Err(error) if !error.has_status(409) => failures.push((subject, error.to_string())),
+            _ if status.state == status::State::Failing => {
+                failures.push((subject, status.error.clone()));
+            }
+            _ => {}
         }
-        results.push(result);
+        has_running_steps |= status.is_running();
+        results.push(result.map(|status| status != before && !status.is_running()));
     }
     for source in api.list(&format!("{HOLDFAST}/backupsources"), "").await? {
         results.push(
@@ -100,7 +123,7 @@ async fn reconcile(api: &Api) -> Result<Pass> {
     report(api, failures).await;
     let errors =
         results.iter().filter_map(|it| it.as_ref().err()).inspect(|error| log(error)).count();
-    let is_idle = errors == 0 && !movers.is_any_wanted();
+    let is_idle = errors == 0 && !has_running_steps && !movers.is_any_wanted();
     // After an error, a Job may be wanted without having been asked for.
     if errors == 0 {
         movers.delete_unwanted().await?;

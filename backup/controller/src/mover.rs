@@ -25,6 +25,12 @@ const DEADLINE_SECONDS: u64 = 86_400;
 const MIN_READ_RATE: u64 = 5 << 20;
 /// A Job whose pod has not started for this long is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// For a test of a target. It leaves time to report a pod that does not start.
+const BRIEF_DEADLINE_SECONDS: u64 = 900;
+/// Progress is not worth waiting for a node that is down.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Has the UID of the target on a mover's pod.
+const TARGET_LABEL: &str = "holdfast.dev/target";
 
 /// One run of the data mover.
 pub struct Task<'a> {
@@ -33,6 +39,7 @@ pub struct Task<'a> {
     /// Of its certificate; `None` if it needs no cluster.
     subject: Option<Subject>,
     deadline_seconds: u64,
+    retries: u32,
 }
 
 impl<'a> Task<'a> {
@@ -44,7 +51,13 @@ impl<'a> Task<'a> {
             target,
             subject,
             deadline_seconds: DEADLINE_SECONDS,
+            retries: RETRIES,
         }
+    }
+
+    /// Makes one short attempt, so that a failure is known soon.
+    pub fn briefly(self) -> Self {
+        Self { deadline_seconds: BRIEF_DEADLINE_SECONDS, retries: 0, ..self }
     }
 
     /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
@@ -93,7 +106,7 @@ impl<'a> Movers<'a> {
         }
         let pod = self.last_pod(task).await?;
         if is_condition_true(job, "Failed") {
-            return Err(failure(&task.name, &pod));
+            return Err(failure(job, &pod, task.target));
         }
         if pod.is_null() || pod["status"]["phase"] == "Pending" {
             self.certify(task, job).await?;
@@ -119,8 +132,19 @@ impl<'a> Movers<'a> {
         if pod.is_null() {
             return Err(unreadable(&"its pod was deleted"));
         }
-        let log = self.api.log(&pod).await.map_err(|error| unreadable(&error))?;
+        let log = self.api.log(&pod, None).await.map_err(|error| unreadable(&error))?;
         last_json(&log).ok_or_else(|| unreadable(&"its log has none"))
+    }
+
+    /// How far a running Job is, such as "1 GiB of 9 GiB", if its log says so.
+    pub async fn progress(&self, task: &Task<'_>) -> Option<String> {
+        let pod =
+            self.last_pod(task).await.ok().filter(|pod| pod["status"]["phase"] == "Running")?;
+        let log = tokio::time::timeout(PROGRESS_TIMEOUT, self.api.log(&pod, Some(1)));
+        let line = log.await.ok()?.ok()?;
+        let (_title, amounts) = line.trim().split_once(": ")?;
+        let is_progress = amounts.starts_with(char::is_numeric) && amounts.contains(" of ");
+        is_progress.then(|| amounts.to_owned())
     }
 
     /// The exit status of a finished Job's last attempt, or `None` if its pod is gone.
@@ -197,13 +221,19 @@ fn exit_status(pod: &Value) -> Option<u8> {
 }
 
 /// The error of a failed Job, from its last pod.
-fn failure(job: &str, pod: &Value) -> Error {
+fn failure(job: &Value, pod: &Value, target: &Value) -> Error {
     let log = text(pod, "/status/containerStatuses/0/state/terminated/message");
+    let conditions = items(job, "/status/conditions");
+    let is_late = conditions.iter().any(|condition| condition["reason"] == "DeadlineExceeded");
     let cause = match log.rsplit_once("holdfast: ") {
         Some((_, last)) => last.trim(),
+        None if is_late => "the data mover has not finished in time; check that the target answers",
         None => "the data mover was killed",
     };
-    let message = format!("{cause} (Job {job})");
+    // The mover sees only the files of the Secret, and cannot know its name.
+    let secret = format!("Secret {}", text(target, "/spec/secretName"));
+    let cause = cause.replace("the target's Secret", &secret);
+    let message = format!("{cause} (Job {})", name(job));
     if exit_status(pod) == Some(EXIT_MISSED_CHANGES) {
         Error::Suspicious(message)
     } else {
@@ -253,6 +283,14 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         volumes.push(volume);
         mounts.push(json!({ "name": "target", "mountPath": DIRECTORY }));
     }
+    if target["directory"]["persistentVolumeClaim"].is_object() {
+        // The movers of a target run at the same time, and its claim may attach to one node only.
+        let uid = &task.target["metadata"]["uid"];
+        let selector = json!({ "matchLabels": { TARGET_LABEL: uid } });
+        pod["metadata"]["labels"][TARGET_LABEL] = uid.clone();
+        pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+            json!([{ "labelSelector": selector, "topologyKey": "kubernetes.io/hostname" }]);
+    }
     arguments.push(format!("--target={}", target["url"].as_str().unwrap_or(DIRECTORY)));
     arguments.push("--s3-credentials=/secret".into());
     arguments.push("--json".into());
@@ -263,7 +301,7 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     json!({
         "metadata": { "name": task.name, "labels": pod["metadata"]["labels"], "ownerReferences": owner },
         "spec": {
-            "backoffLimit": RETRIES,
+            "backoffLimit": task.retries,
             "activeDeadlineSeconds": task.deadline_seconds,
             "ttlSecondsAfterFinished": KEPT_SECONDS,
             "podFailurePolicy": { "rules": [
@@ -276,6 +314,7 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
 

@@ -1,35 +1,25 @@
-//! A BackupSchedule or SnapshotSchedule, and its status.
+//! A BackupSchedule or SnapshotSchedule.
 
-use crate::api::{Api, Error, HOLDFAST, Result, name};
+use crate::api::{Api, HOLDFAST, Result, name, revision};
+use crate::decide::Spec;
+use crate::status::{Status, Work};
+use crate::timetable::Timetable;
 use client::backup::{Retention, Series, parse_age};
-use croner::Cron;
+use client::credentials::secret::digest;
 use health::kubernetes::text;
-use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::Value;
 
-/// The error of a schedule that has nothing to do.
-pub const NO_CLAIMS: &str = "spec.selector: no bound Holdfast claim matches";
+/// A new value of this annotation starts a run of a schedule, or a test of a target.
+const RUN_NOW: &str = "holdfast.dev/run-now";
+/// How many groups are backed up at a time, unless the schedule says otherwise.
+const CONCURRENT_BACKUPS: usize = 3;
+/// How many groups get their snapshots in one pass.
+const SNAPSHOTS_PER_PASS: usize = 10;
 
-/// Claims (`namespace/name`) that are taken at one moment, with the ids of their volumes.
-pub type Group = std::collections::BTreeMap<String, String>;
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct Status {
-    /// Of the schedule and its target, when the last run started.
-    pub revision: String,
-    pub start_time: Option<Timestamp>,
-    /// When the current step began, or the run ended.
-    pub step_time: Option<Timestamp>,
-    pub last_success_time: Option<Timestamp>,
-    /// The remaining steps of the run. An empty group stands for pruning.
-    pub pending: Vec<Group>,
-    pub failed: Vec<Group>,
-    /// The last failure, until a run succeeds.
-    pub error: String,
-    /// The last difference that a full comparison has found. It stays.
-    pub warning: String,
+/// The value of the annotation; empty if there is none.
+pub fn run_now(object: &Value) -> &str {
+    object["metadata"]["annotations"][RUN_NOW].as_str().unwrap_or_default()
 }
 
 pub struct Schedule {
@@ -40,21 +30,21 @@ pub struct Schedule {
 impl Schedule {
     pub async fn list(api: &Api) -> Result<Vec<Self>> {
         let mut all = Vec::new();
-        for path in
-            ["snapshotschedules", "backupschedules"].map(|kind| format!("{HOLDFAST}/{kind}"))
-        {
-            all.extend(
-                api.list(&path, "")
-                    .await?
-                    .into_iter()
-                    .map(|object| Self { path: path.clone(), object }),
-            );
+        for kind in ["snapshotschedules", "backupschedules"] {
+            let path = format!("{HOLDFAST}/{kind}");
+            for object in api.list(&path, "").await? {
+                all.push(Self { path: path.clone(), object });
+            }
         }
         Ok(all)
     }
 
     pub fn name(&self) -> &str {
         name(&self.object)
+    }
+
+    pub fn kind(&self) -> &'static str {
+        if self.takes_backups() { "BackupSchedule" } else { "SnapshotSchedule" }
     }
 
     pub fn takes_backups(&self) -> bool {
@@ -66,15 +56,7 @@ impl Schedule {
     }
 
     pub fn status(&self) -> Status {
-        Status::deserialize(&self.object["status"]).unwrap_or_default()
-    }
-
-    /// Why the last run failed, if the schedule has work to do and no later run is going well.
-    pub fn failure(&self) -> Option<String> {
-        let Status { error, pending, failed, .. } = self.status();
-        let is_recovering = !pending.is_empty() && failed.is_empty();
-        let has_failed = !error.is_empty() && error != NO_CLAIMS;
-        (has_failed && !is_recovering && !self.is_suspended()).then_some(error)
+        Status::of(&self.object)
     }
 
     pub fn series(&self) -> Series {
@@ -93,62 +75,50 @@ impl Schedule {
         }
     }
 
-    /// The first scheduled time after `time`.
-    pub fn next(&self, time: Timestamp) -> Result<Timestamp> {
-        let (line, time) = (
-            text(&self.object, "/spec/schedule"),
-            chrono::DateTime::from_timestamp(time.as_second(), 0),
-        );
-        match line
-            .parse()
-            .and_then(|cron: Cron| cron.find_next_occurrence(&time.unwrap_or_default(), false))
-        {
-            Ok(next) => Ok(Timestamp::from_second(next.timestamp()).unwrap_or(Timestamp::MAX)),
-            Err(error) => Err(Error::Failed(format!(
-                "spec.schedule: {line:?} is not accepted ({error}); accepted: cron in UTC, such as \"30 2 * * *\""
-            ))),
+    pub fn timetable(&self) -> Result<Timetable> {
+        Timetable::new(text(&self.object, "/spec/schedule"), text(&self.object, "/spec/timeZone"))
+    }
+
+    /// `target` is its BackupTarget, or null if it has none.
+    pub fn spec(&self, target: &Value) -> Result<Spec> {
+        let spec = &self.object["spec"];
+        let mut maintenance = Vec::new();
+        let mut concurrency = SNAPSHOTS_PER_PASS;
+        if self.takes_backups() {
+            maintenance.push(Work::Verify);
+            concurrency = usize::deserialize(&spec["concurrency"]).unwrap_or(CONCURRENT_BACKUPS);
         }
+        if spec["retention"].is_object() {
+            maintenance.push(Work::Prune);
+        }
+        let revisions = revision(&self.object) + &revision(target);
+        Ok(Spec {
+            revision: digest(revisions.as_bytes())[..8].to_owned(),
+            run_now: run_now(&self.object).into(),
+            timetable: self.timetable()?,
+            concurrency,
+            maintenance,
+        })
     }
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
-    fn schedule_is_reported_as_failing_until_a_run_goes_well() {
-        use serde_json::json;
-        for (status, suspend, expected) in [
-            (json!({}), false, None),
-            (json!({ "error": "denied" }), false, Some("denied")),
-            (json!({ "error": "denied" }), true, None),
-            (json!({ "error": NO_CLAIMS }), false, None),
-            (json!({ "error": "denied", "pending": [{}] }), false, None),
-            (json!({ "error": "denied", "pending": [{}], "failed": [{}] }), false, Some("denied")),
+    fn only_backups_are_verified_and_nothing_is_pruned_without_retention() {
+        let retention = json!({ "keepLast": 1 });
+        for (mut spec, expected) in [
+            (json!({ "target": "t" }), &[Work::Verify][..]),
+            (json!({ "target": "t", "retention": retention }), &[Work::Verify, Work::Prune]),
+            (json!({ "retention": retention }), &[Work::Prune]),
         ] {
-            let object = json!({ "spec": { "suspend": suspend }, "status": status });
-            let schedule = Schedule { path: String::new(), object };
-            assert_eq!(schedule.failure().as_deref(), expected, "{}", schedule.object);
-        }
-    }
-
-    #[test]
-    fn cron_lines_are_in_utc_and_impossible_ones_are_refused() {
-        for (line, expected) in [
-            ("30 2 * * *", "1970-01-01T02:30"),
-            ("0 0 * * 0", "1970-01-04T00:00"),
-            ("@daily", "1970-01-02T00:00"),
-            ("0 24 * * *", "spec.schedule"),
-            ("0 0 30 2 *", "spec.schedule"),
-        ] {
-            let schedule = Schedule {
-                path: String::new(),
-                object: serde_json::json!({ "spec": { "schedule": line } }),
-            };
-            let next = schedule
-                .next(Timestamp::UNIX_EPOCH)
-                .map_or_else(|it| it.to_string(), |it| it.to_string());
-            assert!(next.starts_with(expected), "{line}: {next}");
+            spec["schedule"] = json!("@daily");
+            let schedule = Schedule { path: String::new(), object: json!({ "spec": spec }) };
+            assert_eq!(schedule.spec(&Value::Null).unwrap().maintenance, expected);
         }
     }
 }

@@ -2,9 +2,11 @@
 //! no schedule will use again.
 
 use crate::api::{Api, Error, Result};
-use crate::claims;
+use crate::claims::{self, Claim};
+use crate::decide::is_misdated;
 use crate::schedule::Schedule;
-use client::api::RecordBackupRequest;
+use crate::status::Status;
+use client::api::{RecordBackupRequest, Snapshot};
 use client::backup::{BASE_PREFIX, CLUSTER_VERSION, MANUAL};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,83 +14,144 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Unless backups are `enabled`, there are no schedules.
 pub async fn run(api: &Api, enabled: bool) -> Result<()> {
     // Snapshots are read first, so that the schedule of each is seen.
-    let mut unused = api.cluster.all_snapshots("").await?;
-    unused.retain(|it| {
-        it.group_name.strip_prefix(BASE_PREFIX).is_some_and(|owner| !owner.starts_with(MANUAL))
+    let mut bases = api.cluster.all_snapshots("").await?;
+    bases.retain(|base| {
+        base.group_name.strip_prefix(BASE_PREFIX).is_some_and(|owner| !owner.starts_with(MANUAL))
     });
-    unused.sort_by_key(|it| it.created_unix_ms);
-    let bases = unused.clone();
     let cluster = api.cluster.get_cluster().await?;
     if cluster.version < CLUSTER_VERSION {
         return Ok(());
     }
-    let last = BTreeMap::from_iter(
-        cluster.volumes.iter().map(|it| (&it.volume_id, it.backup_unix_ms as i64)),
+    let now = api.now().await?;
+    let recorded = BTreeMap::from_iter(
+        cluster.volumes.iter().map(|volume| (&volume.volume_id, time_of(volume.backup_unix_ms))),
     );
-    let (mut due, mut is_complete) = (BTreeMap::new(), true);
+    let mut unused = BTreeSet::from_iter(bases.iter().map(|base| &base.group_id));
+    let mut due = BTreeMap::new();
+    let mut is_complete = true;
     let schedules = if enabled { Schedule::list(api).await? } else { Vec::new() };
     for schedule in schedules.into_iter().filter(Schedule::takes_backups) {
         let series = schedule.series();
+        let own = Vec::from_iter(bases.iter().filter(|base| series.contains(base)));
         let claims = match claims::selected(api, &schedule).await {
             Err(Error::Failed(_)) => {
-                unused.retain(|it| !series.contains(it));
+                for base in own {
+                    unused.remove(&base.group_id);
+                }
                 is_complete = false;
                 continue;
             }
             claims => claims?,
         };
-        let volumes = BTreeSet::from_iter(claims.iter().map(|it| &it.volume_id));
-        let used =
-            unused.iter().filter(|it| series.contains(it) && volumes.contains(&it.volume_id));
-        let used = BTreeSet::from_iter(used.map(|it| it.group_id.clone()));
-        unused.retain(|it| !used.contains(&it.group_id));
+        let volumes = BTreeSet::from_iter(claims.iter().map(|claim| &claim.volume_id));
+        for base in own.iter().filter(|base| volumes.contains(&base.volume_id)) {
+            unused.remove(&base.group_id);
+        }
+        if schedule.is_suspended() {
+            continue;
+        }
         let status = schedule.status();
-        let outstanding = BTreeSet::from_iter(
-            status.pending.iter().chain(&status.failed).flat_map(|group| group.values()),
-        );
-        for claim in claims.into_iter().filter(|_| !schedule.is_suspended()) {
-            let last = last
-                .get(&claim.volume_id)
-                .and_then(|ms| Timestamp::from_millisecond(*ms).ok())
-                .unwrap_or_default();
-            // A backup to another target must not hide that this schedule fails. Its base is its last success.
-            let last = if status.start_time.is_none() || outstanding.contains(&claim.volume_id) {
-                let mut own = bases
-                    .iter()
-                    .filter(|it| series.contains(it) && it.volume_id == claim.volume_id);
-                let base = own.find_map(|it| {
-                    Timestamp::from_millisecond(it.created_unix_ms as i64)
-                        .ok()
-                        .filter(|at| Some(*at) < status.start_time)
-                });
-                base.max(status.last_success_time).unwrap_or_default().min(last)
-            } else {
-                last
-            };
-            let since = last.max(claim.created).max(claims::created(&schedule.object));
+        let timetable = schedule.timetable().ok();
+        for claim in claims {
+            let recorded = recorded.get(&claim.volume_id).copied().unwrap_or_default();
+            let last = last_backup(&status, &claim, &own, recorded, now);
+            let times = [last, claim.created, claims::created(&schedule.object)];
+            let since = times.into_iter().filter(|time| !is_misdated(*time, now)).max();
+            // 0 would mean that the volume is not scheduled.
+            let since = since.unwrap_or_default().max(time_of(1));
             // A backup has until the next one starts. An invalid schedule will never take one.
-            let time = schedule.next(since).and_then(|next| schedule.next(next)).unwrap_or(since);
-            due.entry(claim.volume_id).and_modify(|it| *it = time.min(*it)).or_insert(time);
+            let time = timetable.as_ref().map_or(since, |times| times.next(times.next(since)));
+            let earliest = due.entry(claim.volume_id).or_insert(time);
+            *earliest = time.min(*earliest);
         }
     }
     for volume in &cluster.volumes {
-        // A broken selector must not silence the alerts of the claims that it used to select.
-        let due_unix_ms = due
-            .get(&volume.volume_id)
-            .map(|it| it.as_millisecond() as u64)
-            .or(is_complete.then_some(0));
-        if due_unix_ms.is_some_and(|it| it != volume.backup_due_unix_ms) {
-            api.cluster
-                .record_backup(&RecordBackupRequest {
-                    volume_id: volume.volume_id.clone(),
-                    last_unix_ms: 0,
-                    due_unix_ms,
-                })
-                .await?;
+        let due_unix_ms = match due.get(&volume.volume_id) {
+            Some(time) => time.as_millisecond().unsigned_abs(),
+            None if is_complete => 0,
+            // A broken selector must not silence the alerts of the claims that it used to select.
+            None => continue,
+        };
+        if due_unix_ms != volume.backup_due_unix_ms {
+            let request = RecordBackupRequest {
+                volume_id: volume.volume_id.clone(),
+                last_unix_ms: 0,
+                due_unix_ms: Some(due_unix_ms),
+            };
+            api.cluster.record_backup(&request).await?;
         }
     }
-    for snapshot in unused {
-        api.cluster.delete_group_snapshot(&snapshot.group_id).await?;
+    for group_id in unused {
+        api.cluster.delete_group_snapshot(group_id).await?;
     }
     Ok(())
+}
+
+fn time_of(unix_ms: u64) -> Timestamp {
+    Timestamp::from_millisecond(unix_ms.cast_signed()).unwrap_or_default()
+}
+
+/// When a schedule has last backed up `claim`. `bases` are the schedule's snapshots, and `recorded`
+/// is the time of the volume's last backup to any target.
+fn last_backup(
+    status: &Status,
+    claim: &Claim,
+    bases: &[&Snapshot],
+    recorded: Timestamp,
+    now: Timestamp,
+) -> Timestamp {
+    let has_volume = |volume: &String| *volume == claim.volume_id;
+    let step = status.steps.iter().find(|step| step.claims.values().any(has_volume));
+    let can_run = !status.revision.is_empty();
+    if step.is_none() && can_run && !is_misdated(recorded, now) {
+        return recorded;
+    }
+    // Neither a backup to another target nor a wrong date may hide that this schedule fails. Its
+    // oldest snapshot is its last success, unless it is still working on that.
+    let is_unfinished = |base: &Snapshot| {
+        step.is_some_and(|step| !step.name.is_empty() && base.group_name.ends_with(&step.name))
+    };
+    let finished = bases.iter().filter(|base| has_volume(&base.volume_id) && !is_unfinished(base));
+    let base = finished.map(|base| time_of(base.created_unix_ms)).min();
+    let successes = [base, status.last_success_time].into_iter().flatten();
+    successes.filter(|time| !is_misdated(*time, now)).max().unwrap_or_default().min(recorded)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn only_a_schedules_own_finished_backups_count() {
+        let now = time_of(100);
+        let future = 1 << 40;
+        let claim = Claim {
+            namespace: String::new(),
+            name: String::new(),
+            volume_id: "v".into(),
+            created: Timestamp::default(),
+        };
+        let idle = json!({ "revision": "1" });
+        let busy = json!({ "revision": "1", "steps": [{ "claims": { "c": "v" }, "name": "new" }] });
+        let invalid = json!({});
+        for (status, snapshots, recorded, expected) in [
+            (&idle, &[("old", 10)][..], 50, 50),
+            (&idle, &[("old", 10)], future, 10),
+            (&invalid, &[("old", 10)], 50, 10),
+            (&busy, &[("old", 10), ("new", 20)], 50, 10),
+            (&busy, &[("new", 20)], 50, 0),
+        ] {
+            let snapshots = Vec::from_iter(snapshots.iter().map(|(name, unix_ms)| Snapshot {
+                volume_id: "v".into(),
+                group_name: (*name).into(),
+                created_unix_ms: *unix_ms,
+                ..Snapshot::default()
+            }));
+            let bases = Vec::from_iter(&snapshots);
+            let status = Status::of(&json!({ "status": status }));
+            let last = last_backup(&status, &claim, &bases, time_of(recorded), now);
+            assert_eq!(last, time_of(expected), "{status:?} with {snapshots:?}");
+        }
+    }
 }

@@ -22,6 +22,12 @@ pub enum EventTarget {
     Claim(String, String, String),
     /// A node: name, uid.
     Node(String, String),
+    /// An object of one of Holdfast's kinds without a namespace, such as a schedule.
+    Custom {
+        kind: &'static str,
+        name: String,
+        uid: String,
+    },
 }
 
 impl EventTarget {
@@ -34,7 +40,7 @@ impl EventTarget {
         match self {
             Self::Pod(pod) => &pod.namespace,
             Self::Claim(namespace, ..) => namespace,
-            Self::Node(..) => "default",
+            Self::Node(..) | Self::Custom { .. } => "default",
         }
     }
 
@@ -45,6 +51,14 @@ impl EventTarget {
                 ("PersistentVolumeClaim", Some(namespace), name, uid)
             }
             Self::Node(name, uid) => ("Node", None, name, uid),
+            Self::Custom { kind, name, uid } => (kind, None, name, uid),
+        }
+    }
+
+    const fn api_version(&self) -> &'static str {
+        match self {
+            Self::Custom { .. } => "holdfast.dev/v1alpha1",
+            _ => "v1",
         }
     }
 }
@@ -92,7 +106,7 @@ impl EventSpec {
             type_: Some(if self.warning { "Warning" } else { "Normal" }.to_owned()),
             event_time: Some(MicroTime(now)),
             regarding: Some(ObjectReference {
-                api_version: Some("v1".to_owned()),
+                api_version: Some(self.subject.api_version().to_owned()),
                 kind: Some(kind.to_owned()),
                 namespace: namespace.map(str::to_owned),
                 name: Some(name.to_owned()),

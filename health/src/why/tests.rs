@@ -245,6 +245,35 @@ fn stalled_job_is_explained_with_its_last_error() {
     }
 }
 
+#[test]
+fn failing_schedules_and_targets_are_explained() {
+    let seen = healthy();
+    let claim = seen.cluster.volumes[0].claim.clone();
+    let object = |kind: &str, name: &str, status: Value| json!({ "kind": kind, "metadata": { "name": name }, "status": status });
+    let step = json!({ "claims": { &claim: "id" }, "error": "no space" });
+    let failing = json!({ "state": "Failing", "error": "no space", "steps": [step] });
+    let objects = vec![
+        object("BackupTarget", "offsite", json!({ "state": "Failing", "error": "wrong region" })),
+        object("BackupSchedule", "nightly", failing),
+        object("BackupSchedule", "new", Value::Null),
+        object("SnapshotSchedule", "typo", json!({ "error": "spec.timeZone: unknown" })),
+        object("SnapshotSchedule", "hourly", json!({ "state": "Idle", "error": "" })),
+    ];
+    let kubernetes = Kubernetes { objects, ..Kubernetes::default() };
+    for (name, facts, next) in [
+        ("backuptarget/offsite", "wrong region", "annotate backuptarget offsite"),
+        ("nightly", "no space", "is repeated"),
+        (&claim, "BackupSchedule nightly fails for it: no space", "is repeated"),
+        ("backupschedule/new", "no controller", "pods are running"),
+        ("typo", "spec.timeZone", "Correct the field"),
+    ] {
+        let found = why(&seen, &kubernetes, name).unwrap().finding.unwrap();
+        assert!(found.facts.contains(facts) && found.next.contains(next), "{name}: {found:?}");
+    }
+    let idle = Answer { subject: "SnapshotSchedule hourly is idle".into(), finding: None };
+    assert_eq!(why(&seen, &kubernetes, "hourly"), Ok(idle));
+}
+
 fn with_reason(reason: &str, mut event: Value) -> Value {
     event["reason"] = reason.into();
     event

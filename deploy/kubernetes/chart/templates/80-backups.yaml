@@ -14,7 +14,13 @@ spec:
     served: true
     storage: true
     subresources: {status: {}}
-    additionalPrinterColumns: [{name: URL, type: string, jsonPath: .spec.url}]
+    additionalPrinterColumns:
+    - {name: URL, type: string, jsonPath: .spec.url}
+    - {name: State, type: string, jsonPath: .status.state}
+    - {name: Last test, type: date, jsonPath: .status.lastProbeTime}
+    - {name: Last verified, type: date, jsonPath: .status.lastVerifiedTime}
+    - {name: Append only, type: boolean, jsonPath: .status.appendOnly, priority: 1}
+    - {name: Error, type: string, jsonPath: .status.error}
     schema:
       openAPIV3Schema:
         description: A restic repository in S3 or in a directory. Deleting this object deletes no backup.
@@ -39,7 +45,7 @@ spec:
                 description: A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
                 type: string
                 pattern: ^[a-z0-9][-.a-z0-9]*$
-          status: {type: object, properties: {initializedGeneration: {type: integer}}}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
 {{- range $kind := list "Backup" "Snapshot" }}
 ---
 apiVersion: apiextensions.k8s.io/v1
@@ -58,26 +64,36 @@ spec:
     subresources: {status: {}}
     additionalPrinterColumns:
     - {name: Schedule, type: string, jsonPath: .spec.schedule}
-    - {name: Last run, type: date, jsonPath: .status.startTime}
+    - {name: Time zone, type: string, jsonPath: .spec.timeZone, priority: 1}
+    - {name: State, type: string, jsonPath: .status.state}
+    - {name: Last run, type: date, jsonPath: .status.startTime, priority: 1}
     - {name: Last success, type: date, jsonPath: .status.lastSuccessTime}
+    {{- if eq $kind "Backup" }}
+    - {name: Last verified, type: date, jsonPath: .status.lastVerifiedTime, priority: 1}
+    {{- end }}
+    # kubectl cannot show a date in the future as an age.
+    - {name: Next run, type: string, jsonPath: .status.nextTime}
+    - {name: Progress, type: string, jsonPath: .status.progress}
     - {name: Error, type: string, jsonPath: .status.error}
     - {name: Warning, type: string, jsonPath: .status.warning}
     schema:
       openAPIV3Schema:
-        description: Takes {{ lower $kind }}s of claims. It also runs when it is created or changed.
+        description: Takes {{ lower $kind }}s of claims. It also runs when it is created or changed, and when its annotation holdfast.dev/run-now gets a new value.
         type: object
         required: [spec]
         properties:
           metadata: {type: object, properties: {name: {type: string, maxLength: 63}}}
           spec:
             type: object
-            required: [schedule, retention{{ if eq $kind "Backup" }}, target{{ end }}]
+            required: [schedule, {{ if eq $kind "Backup" }}target{{ else }}retention{{ end }}]
             properties:
               {{- if eq $kind "Backup" }}
               target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
-              bandwidthLimit: {type: string, pattern: "^[1-9][0-9]{0,5}(Ki|Mi|Gi)$", description: The most that is read per second.}
+              bandwidthLimit: {type: string, pattern: "^[1-9][0-9]{0,5}(Ki|Mi|Gi)$", description: The most that is read per second for each group of claims.}
+              concurrency: {type: integer, minimum: 1, maximum: 32, description: How many groups of claims are backed up at a time. 3 if absent.}
               {{- end }}
-              schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line in UTC.}
+              schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line.}
+              timeZone: {type: string, description: "That of the cron line, such as Europe/Berlin. UTC if absent."}
               suspend: {type: boolean}
               namespaces: {type: array, items: {type: string}, description: All if empty.}
               selector:
@@ -95,7 +111,7 @@ spec:
                         operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
                         values: {type: array, items: {type: string}}
               retention:
-                description: What either rule keeps of a volume stays.
+                description: What either rule keeps of a volume stays.{{ if eq $kind "Backup" }} Without it, nothing is deleted.{{ end }}
                 type: object
                 minProperties: 1
                 properties:
@@ -170,7 +186,7 @@ subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ $.Release.Namespace }}}
 {{- end }}
 ---
-# The pod of each backup, restore and pruning. The controller sets its arguments and volumes.
+# The pod of each backup, restore and other work on a target. The controller sets its arguments and volumes.
 apiVersion: v1
 kind: PodTemplate
 metadata:

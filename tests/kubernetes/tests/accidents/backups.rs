@@ -85,7 +85,10 @@ fn database_returns_from_a_scheduled_backup() {
     shows(cluster, "backupschedules", "spec.schedule");
     says(cluster, "status", "BACKUP OVERDUE");
     schedule("30 2 * * *").unwrap();
-    shows(cluster, "backupschedules", "key: ");
+    shows(cluster, "backuptargets", "Secret offsite");
+    shows(cluster, "events -n default", "TestFailed");
+    says(cluster, "why nightly", "Secret offsite");
+    says(cluster, "status", "schedule nightly fails");
     documented("Schedule backups");
     namespace.apply(&SNAPSHOTS.replace("\"0 ", "\"* ").replace("24", "1")).unwrap();
     schedule("* * * * *").unwrap();

@@ -1,7 +1,8 @@
 //! What a backup tool does: takes a VolumeGroupSnapshot, and asks for allocated and changed blocks.
-//! The verifier of kubernetes-csi/external-snapshot-metadata judges the answers.
+//! The verifier of kubernetes-csi/external-snapshot-metadata judges the answers. Then Holdfast's own
+//! schedules take the same claims.
 
-use kubernetes::fixture::{Fixture, Namespace};
+use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 use serde_json::{Value, json};
 
@@ -28,6 +29,30 @@ subjects: [{kind: ServiceAccount, name: backup, namespace: NAME}]
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: backup}
+"#;
+/// A target on a Holdfast volume. Its objects are in Holdfast's namespace.
+const TARGET: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: NAME}
+spec: {accessModes: [ReadWriteOnce], storageClassName: holdfast-single, resources: {requests: {storage: 256Mi}}}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: NAME}
+stringData: {key: only for tests}
+---
+apiVersion: holdfast.dev/v1alpha1
+kind: BackupTarget
+metadata: {name: NAME}
+spec: {secretName: NAME, directory: {persistentVolumeClaim: {claimName: NAME}}}
+"#;
+/// It has neither a selector nor a retention, and would take five minutes until its limit is raised.
+const BACKUP_SCHEDULE: &str = r#"
+apiVersion: holdfast.dev/v1alpha1
+kind: BackupSchedule
+metadata: {name: NAME}
+spec: {target: NAME, schedule: "0 0 29 2 *", timeZone: Asia/Kolkata, namespaces: [NAME, SYSTEM], bandwidthLimit: 128Ki}
 "#;
 
 /// A pod with the raw block volumes `/data` and `/wal`.
@@ -110,6 +135,8 @@ fn group_snapshot_and_changed_blocks_pass_the_verifier() {
     gone.expect("the group is deleted on the nodes as well");
     cluster.kubectl(&["delete", "clusterrole,clusterrolebinding", NAME]).unwrap();
     schedule_takes_the_pods_claims_together(&cluster, &namespace, &node);
+    shell("dd if=/dev/urandom of=/wal bs=1M count=32 oflag=direct").unwrap();
+    backup_outlives_its_mover_and_is_verified(&cluster, &namespace, &node);
 }
 
 fn schedule_takes_the_pods_claims_together(cluster: &Fixture, namespace: &Namespace, node: &str) {
@@ -131,4 +158,80 @@ fn schedule_takes_the_pods_claims_together(cluster: &Fixture, namespace: &Namesp
     let groups = Vec::from_iter(groups.filter(|id| !id.is_empty()));
     assert_eq!(groups, [groups[0]; 2]);
     cluster.holdfast(node, &["snapshot", "delete", "--group", groups[0]]).unwrap();
+}
+
+/// Waits for a status of `object` that is `wanted`.
+#[track_caller]
+fn status_of(cluster: &Fixture, object: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    let status = || cluster.get(&[object]).unwrap()["status"].take();
+    let found = poll(TIMEOUT, || Some(status()).filter(&wanted));
+    assert!(found.is_some(), "{object}: {}", status());
+    found.unwrap()
+}
+
+/// Evicts the running mover of a backup, as `kubectl drain` does, and waits for the next one.
+fn evict_mover(cluster: &Fixture) {
+    let running = || {
+        let pods = cluster.get(&["pods", "-n", SYSTEM, "--field-selector=status.phase=Running"]);
+        let pods = pods.unwrap();
+        let names =
+            pods["items"].as_array()?.iter().filter_map(|pod| pod["metadata"]["name"].as_str());
+        names.map(String::from).find(|name| name.starts_with("holdfast-backup-"))
+    };
+    let pod = poll(TIMEOUT, running).expect("a mover runs");
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}});
+    let path = format!("/api/v1/namespaces/{SYSTEM}/pods/{pod}/eviction");
+    cluster.kubectl_with(&["create", "--raw", &path, "-f", "-"], &eviction.to_string()).unwrap();
+    poll(TIMEOUT, || running().filter(|next| *next != pod)).expect("another mover runs");
+}
+
+fn backup_outlives_its_mover_and_is_verified(cluster: &Fixture, namespace: &Namespace, node: &str) {
+    let target = format!("backuptarget/{NAME}");
+    let schedule = format!("backupschedule/{NAME}");
+    let request = |object: &str| cluster.kubectl(&["annotate", object, "holdfast.dev/run-now=1"]);
+    let snapshots = || {
+        let all = cluster.holdfast(node, &["snapshot", "list"]).unwrap();
+        let ours = all.as_array().unwrap().iter().filter(|snapshot| snapshot["group_id"] != "");
+        Vec::from_iter(ours.map(|snapshot| snapshot["group_id"].clone()))
+    };
+    let target_objects = TARGET.replace("NAME", NAME);
+    cluster.kubectl_with(&["apply", "-n", SYSTEM, "-f", "-"], &target_objects).unwrap();
+    status_of(cluster, &target, |status| status["state"] == "Ready");
+
+    let slow = BACKUP_SCHEDULE.replace("NAME", NAME).replace("SYSTEM", SYSTEM);
+    namespace.apply(&slow).unwrap();
+    let started = status_of(cluster, &schedule, |status| status["steps"][0]["hasBegun"] == true);
+    assert_eq!(started["groups"], 1, "the target's own claim is left out: {started}");
+    assert!(started["nextTime"].as_str().unwrap().ends_with("-02-28T18:30:00Z"), "{started}");
+    let taken = snapshots();
+    assert_eq!(taken.len(), 2);
+    evict_mover(cluster);
+    // This mover needs the target's claim at the same time.
+    request(&target).unwrap();
+    let tested = status_of(cluster, &target, |status| status["runNow"] == "1");
+    assert_eq!(tested["state"], "Ready", "{tested}");
+    let continued =
+        status_of(cluster, &schedule, |status| status["steps"][0]["progress"].is_string());
+    assert_eq!(continued["state"], "Running", "{continued}");
+    assert!(continued["steps"][0]["failures"].is_null(), "{continued}");
+    assert_eq!(snapshots(), taken);
+
+    namespace.apply(&slow.replace("128Ki", "1Gi")).unwrap();
+    status_of(cluster, &schedule, |status| status["run"] == 2);
+    request(&schedule).unwrap();
+    let is_done = |status: &Value| status["runNow"] == "1" && status["state"] != "Running";
+    let done = status_of(cluster, &schedule, is_done);
+    assert_eq!(done["state"], "Idle", "{done}");
+    assert_eq!(done["run"], 3, "{done}");
+    assert_eq!(done["lastSuccessTime"], done["startTime"]);
+    status_of(cluster, &schedule, |status| status["lastVerifiedTime"].is_string());
+    let described = cluster.kubectl(&["describe", &schedule]).unwrap();
+    assert!(described.contains("RunSucceeded"), "{described}");
+    let jobs = cluster.kubectl(&["get", "jobs", "-n", SYSTEM]).unwrap();
+    assert!(!jobs.contains("holdfast-prune-"), "{jobs}");
+    println!("{}", cluster.kubectl(&["get", "backuptargets,backupschedules"]).unwrap());
+
+    cluster.kubectl(&["delete", &schedule]).unwrap();
+    cluster.kubectl_with(&["delete", "-n", SYSTEM, "-f", "-"], &target_objects).unwrap();
 }

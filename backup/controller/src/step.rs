@@ -1,0 +1,216 @@
+//! Does the work of one running step of a schedule. Every call may be repeated, also by another
+//! controller at the same time.
+
+use crate::api::{Api, Error, Result, within};
+use crate::decide::{Outcome, has_passed};
+use crate::mover::{Movers, State, Task};
+use crate::schedule::Schedule;
+use crate::status::{Step, Work};
+use crate::target;
+use client::api::GroupSnapshot;
+use client::credentials::Subject;
+use core::time::Duration;
+use health::kubernetes::text;
+use jiff::Timestamp;
+use serde_json::{Map, Value, json};
+
+/// How often the progress of a Job is copied into the status.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
+const DONE: Outcome = Outcome::Done { warning: None };
+const STARTED: Outcome = Outcome::Running { progress: None };
+
+pub struct Worker<'a> {
+    pub api: &'a Api,
+    pub schedule: &'a Schedule,
+    /// Null for a SnapshotSchedule.
+    pub target: &'a Value,
+    /// Of the schedule. A Job is replaced when it changes.
+    pub revision: &'a str,
+    pub step: &'a Step,
+    pub now: Timestamp,
+}
+
+/// The claims of a step that still exist.
+struct Claims {
+    volumes: Vec<String>,
+    /// By `namespace/name`.
+    labels: Map<String, Value>,
+}
+
+impl Worker<'_> {
+    pub async fn work(&self, movers: &mut Movers<'_>) -> Outcome {
+        let result = match (self.step.work, self.schedule.takes_backups()) {
+            (Work::Claims, true) => self.back_up(movers).await,
+            (Work::Claims, false) => self.take_snapshots().await,
+            (Work::Verify, _) => self.verify(movers).await,
+            (Work::Prune, true) => self.prune(movers).await,
+            (Work::Prune, false) => self.expire_snapshots().await,
+        };
+        match result {
+            Ok(outcome) => outcome,
+            Err(error) if error.is_lasting() => Outcome::Failed(error.to_string()),
+            // The target's status has changed since it was read. The next pass sees that.
+            Err(error) if error.has_status(409) => STARTED,
+            Err(error) => Outcome::Blocked(error.to_string()),
+        }
+    }
+
+    /// Each attempt has a Job of its own.
+    fn task(&self, verb: &str, subject: Option<Subject>) -> Task<'_> {
+        let key = format!("{} {} {}", self.step.name, self.step.failures, self.revision);
+        Task::new(verb, &key, self.target, subject)
+    }
+
+    async fn running(&self, movers: &Movers<'_>, task: &Task<'_>) -> Outcome {
+        let is_stale = |time| has_passed(time + PROGRESS_INTERVAL, PROGRESS_INTERVAL, self.now);
+        if !self.step.progress_time.is_none_or(is_stale) {
+            return Outcome::Running { progress: None };
+        }
+        Outcome::Running { progress: Some(movers.progress(task).await.unwrap_or_default()) }
+    }
+
+    async fn claims(&self) -> Result<Claims> {
+        let mut claims = Claims { volumes: Vec::new(), labels: Map::new() };
+        for (claim, volume) in &self.step.claims {
+            let (namespace, name) = claim.split_once('/').unwrap_or_default();
+            let path = within(namespace, "persistentvolumeclaims");
+            if let Some(found) = self.api.get(&path, name).await? {
+                let labels = found["metadata"].get("labels").cloned().unwrap_or(json!({}));
+                claims.volumes.push(volume.clone());
+                claims.labels.insert(claim.clone(), labels);
+            }
+        }
+        Ok(claims)
+    }
+
+    async fn take_snapshots(&self) -> Result<Outcome> {
+        let volumes = self.claims().await?.volumes;
+        if !volumes.is_empty() {
+            self.schedule.series().take(&self.api.cluster, &self.step.name, &volumes).await?;
+        }
+        Ok(DONE)
+    }
+
+    async fn expire_snapshots(&self) -> Result<Outcome> {
+        self.schedule.series().expire(&self.api.cluster, self.schedule.retention()).await?;
+        Ok(DONE)
+    }
+
+    async fn back_up(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
+        let task = self.task("backup", Some(Subject::Mover));
+        let warning = match movers.state(&task).await {
+            Ok(State::Absent) => return self.start_upload(movers, task).await,
+            Ok(State::Running) => return Ok(self.running(movers, &task).await),
+            Ok(State::Succeeded) => None,
+            Err(Error::Suspicious(warning)) => Some(warning),
+            Err(error) => return Err(error),
+        };
+        target::record_backup(self.api, self.target, self.now).await?;
+        if let Some(snapshot) = self.find_snapshot().await? {
+            self.schedule.series().backed_up(&self.api.cluster, &snapshot).await?;
+        }
+        Ok(Outcome::Done { warning })
+    }
+
+    /// `None` if it was deleted with a volume, by a user, or for lack of space.
+    async fn find_snapshot(&self) -> Result<Option<GroupSnapshot>> {
+        match self.schedule.series().find(&self.api.cluster, &self.step.name).await {
+            Ok(snapshot) => Ok(Some(snapshot)),
+            Err(error) if error.code() == tonic::Code::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The snapshot of an earlier attempt, whose upload the mover continues, or else a new one.
+    async fn snapshot(&self, volumes: &[String]) -> Result<GroupSnapshot> {
+        let cluster = &self.api.cluster;
+        if self.step.has_begun
+            && let Some(earlier) = self.find_snapshot().await?
+        {
+            if earlier.complete {
+                return Ok(earlier);
+            }
+            cluster.delete_group_snapshot(&earlier.group_id).await?;
+        }
+        Ok(self.schedule.series().take(cluster, &self.step.name, volumes).await?)
+    }
+
+    async fn start_upload(&self, movers: &Movers<'_>, task: Task<'_>) -> Result<Outcome> {
+        let Claims { volumes, labels } = self.claims().await?;
+        if volumes.is_empty() {
+            return Ok(DONE);
+        }
+        let group = self.snapshot(&volumes).await?;
+        self.schedule.series().delete_leftovers(&self.api.cluster, &group).await?;
+
+        let mut arguments = vec![
+            "upload".into(),
+            format!("--schedule={}", self.schedule.name()),
+            format!("--labels={}", Value::Object(labels)),
+        ];
+        arguments.extend(group.snapshots.iter().map(|snapshot| snapshot.snapshot_id.clone()));
+        if !target::is_initialized(self.target) {
+            arguments.push("--init".into());
+        }
+        let limit = self.schedule.object["spec"]["bandwidthLimit"].as_str();
+        if let Some(limit) = limit {
+            arguments.push(format!("--bandwidth-limit={limit}"));
+        }
+        let bytes = group.snapshots.iter().map(|snapshot| snapshot.size_bytes).sum();
+        let task = task.reading(bytes, limit.and_then(|limit| types::parse_size(limit).ok()));
+        movers.start(&task, arguments).await?;
+        Ok(STARTED)
+    }
+
+    async fn verify(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
+        let task = self.task("verify", None);
+        match movers.state(&task).await? {
+            State::Absent => self.start_maintenance(movers, &task, vec!["verify".into()]).await,
+            State::Running => Ok(self.running(movers, &task).await),
+            State::Succeeded => {
+                let result = movers.output(&task).await?;
+                let unix_ms = result["verified_unix_ms"].as_i64().filter(|unix_ms| *unix_ms > 0);
+                let time = unix_ms.and_then(|unix_ms| Timestamp::from_second(unix_ms / 1000).ok());
+                target::record_verification(self.api, self.target, time).await?;
+                Ok(DONE)
+            }
+        }
+    }
+
+    async fn prune(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
+        let task = self.task("prune", None);
+        match movers.state(&task).await? {
+            State::Absent => self.start_maintenance(movers, &task, self.prune_arguments()).await,
+            State::Running => Ok(STARTED),
+            State::Succeeded => Ok(DONE),
+        }
+    }
+
+    fn prune_arguments(&self) -> Vec<String> {
+        let schedule = format!("--schedule={}", self.schedule.name());
+        let mut arguments = vec!["prune".into(), "--yes".into(), schedule];
+        let retention = self.schedule.retention();
+        if let Some(count) = retention.count {
+            arguments.push(format!("--keep-last={count}"));
+        }
+        if retention.within.is_some() {
+            let age = text(&self.schedule.object, "/spec/retention/keepWithin");
+            arguments.push(format!("--keep-within={age}"));
+        }
+        arguments
+    }
+
+    /// There is nothing to maintain before the first backup.
+    async fn start_maintenance(
+        &self,
+        movers: &Movers<'_>,
+        task: &Task<'_>,
+        arguments: Vec<String>,
+    ) -> Result<Outcome> {
+        if !target::is_initialized(self.target) {
+            return Ok(DONE);
+        }
+        movers.start(task, arguments).await?;
+        Ok(STARTED)
+    }
+}

@@ -58,7 +58,7 @@ pub async fn space(target: &Target, volume: Option<String>, output: Output) -> R
         for volume in &volumes {
             row(volume, kind, &volume.volume_id, label(volume), volume.size_bytes);
             let mut own = snapshots.remove(&volume.volume_id).unwrap_or_default();
-            own.sort_by_key(|it| it.created_unix_ms);
+            own.sort_by_key(|snapshot| (snapshot.sequence, snapshot.created_unix_ms));
             for it in &own {
                 let name = if it.claim.is_empty() { &it.name } else { &it.claim };
                 row(volume, "snapshot", &it.snapshot_id, name, it.size_bytes);

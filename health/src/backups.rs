@@ -2,7 +2,7 @@
 
 use crate::observation::Observation;
 
-/// One sentence each about the volumes with a backup, with an overdue one, and with none.
+/// One sentence each about the volumes with a backup, with a misdated or an overdue one, and with none.
 #[must_use]
 pub fn describe_backups(seen: &Observation) -> Vec<String> {
     let Some(backups) = &seen.cluster.backups else { return Vec::new() };
@@ -18,20 +18,20 @@ pub fn describe_backups(seen: &Observation) -> Vec<String> {
         minutes @ ..4320 => format!("{} h", minutes / 60),
         minutes => format!("{} days", minutes / 1440),
     };
-    let (count, all) = (backups.backed_up_count, backups.backed_up_count + backups.missing_count);
-    let lines = [
-        (count > 0).then(|| {
-            format!(
-                "backed up: {count} of {all} volumes; least recently {}, {age} ago",
-                backups.oldest
-            )
-        }),
-        list(
-            "BACKUP OVERDUE (see `kubectl get backupschedules`)",
-            &backups.overdue,
-            backups.overdue_count,
-        ),
-        list("no backup", &backups.missing, backups.missing_count),
-    ];
-    lines.into_iter().flatten().collect()
+    let count = backups.backed_up_count;
+    let all = count + backups.missing_count;
+    let mut lines = Vec::new();
+    if count > 0 {
+        let mut line = format!("backed up: {count} of {all} volumes");
+        if !backups.oldest.is_empty() {
+            line += &format!("; least recently {}, {age} ago", backups.oldest);
+        }
+        lines.push(line);
+    }
+    let misdated = "BACKUP OF UNKNOWN AGE (it is dated in the future; check the clocks)";
+    lines.extend(list(misdated, &backups.misdated, backups.misdated_count));
+    let overdue = "BACKUP OVERDUE (see `kubectl get backupschedules`)";
+    lines.extend(list(overdue, &backups.overdue, backups.overdue_count));
+    lines.extend(list("no backup", &backups.missing, backups.missing_count));
+    lines
 }

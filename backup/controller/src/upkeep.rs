@@ -77,6 +77,7 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
                 volume_id: volume.volume_id.clone(),
                 last_unix_ms: 0,
                 due_unix_ms: Some(due_unix_ms),
+                sequence: None,
             };
             api.cluster.record_backup(&request).await?;
         }

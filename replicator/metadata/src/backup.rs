@@ -10,6 +10,9 @@ pub struct BackupTimes {
     pub last_unix_ms: u64,
     /// When the next backup becomes overdue.
     pub due_unix_ms: u64,
+    /// The [`crate::Snapshot::sequence`] of the last good backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
 }
 
 /// The restore of a backup into a volume.

@@ -456,8 +456,14 @@ pub enum Command {
     },
     /// Raises the cluster version, if all members support it (R33).
     FinalizeUpgrade { version: ClusterVersion },
-    /// Updates [`Volume::backups`]. The time of the last backup never goes back.
-    RecordBackup { volume: VolumeId, last_unix_ms: u64, due_unix_ms: Option<u64> },
+    /// Updates [`Volume::backups`]. The backup of an earlier snapshot does not replace that of a later one.
+    RecordBackup {
+        volume: VolumeId,
+        last_unix_ms: u64,
+        due_unix_ms: Option<u64>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        sequence: Option<u64>,
+    },
     /// Records how far the engine of `epoch` has restored a backup into a volume that is being populated.
     RecordRestore { volume: VolumeId, epoch: Epoch, restore: Restore },
     /// Adds `lost` to [`Volume::losses`], in place of the entries between the two byte offsets, where the
@@ -480,6 +486,7 @@ impl Command {
     #[must_use]
     pub const fn since(&self) -> ClusterVersion {
         match self {
+            Self::RecordBackup { sequence: Some(_), .. } => ClusterVersion::INTEGRITY,
             Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
             Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
                 ClusterVersion::INTEGRITY

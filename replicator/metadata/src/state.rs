@@ -438,6 +438,9 @@ pub struct Snapshot {
     pub claim: String,
     /// `None` again once the group has been deleted.
     pub group: Option<GroupSnapshot>,
+    /// Orders the snapshots of a volume without a clock. `None` before cluster version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sequence: Option<u64>,
 }
 
 impl Snapshot {

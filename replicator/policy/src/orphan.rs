@@ -69,6 +69,7 @@ impl Orphan {
             replicas: [self.replica.replica].into(),
             hidden: false,
             group: None,
+            sequence: None,
         });
         let name = if record.name.is_empty() { snapshot.to_string() } else { record.name };
         Snapshot { name, ..record }

@@ -151,6 +151,7 @@ pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
         size_bytes: snapshot.size,
         requested_bytes: snapshot.requested_size,
         created_unix_ms: snapshot.created_unix_ms,
+        sequence: snapshot.sequence,
         ready: snapshot.state == SnapshotState::Ready,
         nodes: snapshot
             .replicas

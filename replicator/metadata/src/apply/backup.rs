@@ -14,14 +14,18 @@ impl Change {
         volume: VolumeId,
         last_unix_ms: u64,
         due_unix_ms: Option<u64>,
+        sequence: Option<u64>,
     ) -> Outcome {
         let found = find(state, volume)?;
-        let before = found.backups.unwrap_or_default();
-        let backups = Some(BackupTimes {
-            last_unix_ms: before.last_unix_ms.max(last_unix_ms),
-            due_unix_ms: due_unix_ms.unwrap_or(before.due_unix_ms),
-        });
-        self.put_volume(state, Volume { backups, ..found.clone() });
+        let mut backups = found.backups.unwrap_or_default();
+        // The times decide only among snapshots that have no sequence number.
+        if (sequence, last_unix_ms) > (backups.sequence, backups.last_unix_ms) {
+            backups = BackupTimes { sequence, last_unix_ms, ..backups };
+        }
+        if let Some(due_unix_ms) = due_unix_ms {
+            backups.due_unix_ms = due_unix_ms;
+        }
+        self.put_volume(state, Volume { backups: Some(backups), ..found.clone() });
         OK
     }
 

@@ -145,8 +145,8 @@ impl Change {
             Command::ModifyVolume { volume, modified, repl, class } => {
                 self.modify_volume(state, (*volume, *modified), *repl, *class)
             }
-            Command::RecordBackup { volume, last_unix_ms, due_unix_ms } => {
-                self.record_backup(state, *volume, *last_unix_ms, *due_unix_ms)
+            Command::RecordBackup { volume, last_unix_ms, due_unix_ms, sequence } => {
+                self.record_backup(state, *volume, *last_unix_ms, *due_unix_ms, *sequence)
             }
             Command::RecordRestore { volume, epoch, restore } => {
                 self.record_restore(state, *volume, *epoch, *restore)

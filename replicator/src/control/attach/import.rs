@@ -125,7 +125,8 @@ async fn copy(
     mut budget: u64,
 ) -> Result<Option<u64>, Status> {
     let mut writes = FuturesUnordered::new();
-    loop {
+    let mut lost = Vec::new();
+    let reached = loop {
         let message = tokio::select! {
             written = writes.try_next(), if !writes.is_empty() => {
                 written?;
@@ -144,34 +145,39 @@ async fn copy(
                 writes.push(submit(node, volume, write));
                 budget = budget.saturating_sub(chunk.data.len() as u64);
                 if budget == 0 {
-                    return writes
-                        .try_collect()
-                        .await
-                        .map(|()| Some(chunk.offset + chunk.data.len() as u64));
+                    break Some(chunk.offset + chunk.data.len() as u64);
                 }
             }
-            Some(Part::LostOffset(offset)) => mark_lost(node, volume, offset).await?,
+            Some(Part::LostOffset(offset)) => {
+                mark_lost(node, volume, offset).await?;
+                lost.push(offset);
+            }
             Some(Part::End(end)) => {
                 verifier.end(end)?;
-                return writes.try_collect().await.map(|()| None);
+                break None;
             }
             Some(Part::Begin(_) | Part::Restore(_)) | None => {
                 return Err(Status::aborted("the image has no end"));
             }
         }
+    };
+    writes.try_collect::<()>().await?;
+    if !lost.is_empty() {
+        lost.sort_unstable();
+        lost.dedup();
+        damage::record_loss(node, volume, 0..0, &LostBlocks::at(None, &lost)).await;
     }
+    Ok(reached)
 }
 
-/// Makes reads of the block at `offset` fail, as they did in the volume that was backed up.
+/// Makes reads of the block at `offset` fail, because the backup lacks it.
 async fn mark_lost(node: &Node, volume: VolumeId, offset: u64) -> Result<(), Status> {
     if node.meta.state().version < ClusterVersion::INTEGRITY {
         return Err(Status::unimplemented(ErrorCode::VersionMismatch.tag(
             "a backup with lost blocks needs cluster version 3: upgrade all nodes, and run `holdfast cluster finalize`",
         )));
     }
-    written("writing the image", node.data.lost(volume, offset, LostAction::Mark).await)?;
-    damage::record_loss(node, volume, 0..0, &LostBlocks::at(None, &[offset])).await;
-    Ok(())
+    written("writing the image", node.data.lost(volume, offset, LostAction::Mark).await)
 }
 
 async fn submit(node: &Node, volume: VolumeId, op: BlockOp) -> Result<(), Status> {

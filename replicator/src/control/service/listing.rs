@@ -104,7 +104,7 @@ fn backup_summary(state: &State) -> api::BackupSummary {
                 names.push(name());
             }
         };
-        let BackupTimes { last_unix_ms, due_unix_ms } = volume.backups.unwrap_or_default();
+        let BackupTimes { last_unix_ms, due_unix_ms, .. } = volume.backups.unwrap_or_default();
         if (1..now).contains(&due_unix_ms) {
             add(&mut summary.overdue_count, &mut summary.overdue);
         }
@@ -112,7 +112,9 @@ fn backup_summary(state: &State) -> api::BackupSummary {
             add(&mut summary.missing_count, &mut summary.missing);
             continue;
         }
-        if summary.backed_up_count == 0 || last_unix_ms < summary.oldest_unix_ms {
+        if client::backup::is_after(last_unix_ms, now) {
+            add(&mut summary.misdated_count, &mut summary.misdated);
+        } else if summary.oldest.is_empty() || last_unix_ms < summary.oldest_unix_ms {
             (summary.oldest, summary.oldest_unix_ms) = (name(), last_unix_ms);
         }
         summary.backed_up_count += 1;

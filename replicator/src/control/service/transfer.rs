@@ -44,6 +44,7 @@ impl Transfer for ControlService {
         let state = self.leader_state().await?;
         let snapshot = ready(&state, &request.get_ref().snapshot_id)?;
         Ok(Response::new(DescribeSnapshotResponse {
+            cluster_id: self.0.config.cluster.to_string(),
             snapshot: Some(convert::snapshot(&state, snapshot)),
             volume: state.volumes.get(&snapshot.volume).map(|it| self.volume(&state, it)),
             wrapped_key: state
@@ -117,11 +118,12 @@ impl Transfer for ControlService {
         &self,
         request: Request<RecordBackupRequest>,
     ) -> Answer<RecordBackupResponse> {
-        let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms } = request.into_inner();
+        let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms, sequence } = request.into_inner();
         let command = Command::RecordBackup {
             volume: validate::volume_id(&volume_id)?,
             last_unix_ms,
             due_unix_ms,
+            sequence,
         };
         self.leader_state().await?;
         self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;

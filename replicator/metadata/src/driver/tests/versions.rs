@@ -45,7 +45,7 @@ fn version_rises_only_when_all_members_support_it() {
 
     install(cluster, 3, NEW);
     let newer =
-        Command::RecordBackup { volume: Default::default(), last_unix_ms: 1, due_unix_ms: None };
+        Command::RecordBackup { volume: Default::default(), last_unix_ms: 1, due_unix_ms: None, sequence: None };
     assert!(matches!(outcome(cluster, newer.clone()), Err(Refused::NotFinalized { .. })));
     outcome(cluster, FINALIZE).unwrap();
     assert!(matches!(outcome(cluster, newer), Err(Refused::NoVolume { .. })));

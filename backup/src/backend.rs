@@ -35,6 +35,8 @@ pub struct Backend {
     lease: Option<Lease>,
     /// Replaces the target's listings.
     listed: Vec<(FileType, Listing)>,
+    /// Objects that are read from here instead of from the target.
+    in_memory: Vec<(FileType, Id, Bytes)>,
     discards_snapshots: bool,
     shared: Arc<Mutex<Shared>>,
 }
@@ -45,6 +47,7 @@ impl Backend {
             target: target.clone(),
             lease,
             listed: Vec::new(),
+            in_memory: Vec::new(),
             discards_snapshots: false,
             shared: Arc::default(),
         }
@@ -53,6 +56,13 @@ impl Backend {
     /// A clone that lists exactly these objects of a kind.
     pub fn showing(&self, kind: FileType, listing: Listing) -> Self {
         Self { listed: [&[(kind, listing)], &self.listed[..]].concat(), ..self.clone() }
+    }
+
+    /// A clone that has this object, whatever the target has under its id.
+    pub fn with_object(&self, kind: FileType, id: Id, content: Bytes) -> Self {
+        let mut clone = self.clone();
+        clone.in_memory.push((kind, id, content));
+        clone
     }
 
     /// A clone for `archive`, which would save a snapshot even if files are missing from it.
@@ -101,6 +111,9 @@ impl Backend {
             .filter_map(|it| Some((it.location.filename()?.parse().ok()?, it.size as u32)))
             .collect();
         self.complete(kind, &mut listing, expected)?;
+        for (_, id, content) in self.in_memory.iter().filter(|(of, ..)| *of == kind) {
+            listing.insert(*id, content.len() as u32);
+        }
         Ok(listing)
     }
 
@@ -147,6 +160,14 @@ impl Backend {
             }
         }
         self.target.check_mounted().and(Err(Error::Damaged(path)))
+    }
+
+    /// Reads a whole object. A missing one is not intact.
+    pub fn is_intact(&self, kind: FileType, id: &Id) -> Result<bool> {
+        match self.verified(kind, id) {
+            Err(error) if error.is_damage() => Ok(false),
+            read => read.map(|_| true),
+        }
     }
 
     /// Lets no snapshot be saved if one of these objects is gone by then.
@@ -203,7 +224,10 @@ impl ReadBackend for Backend {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.report(self.verified(kind, id))
+        match self.in_memory.iter().find(|(of, own, _)| *of == kind && own == id) {
+            Some((.., content)) => Ok(content.clone()),
+            None => self.report(self.verified(kind, id)),
+        }
     }
 
     fn read_partial(

@@ -1,8 +1,8 @@
 //! Reads a snapshot through the control API.
 
-use crate::create::{Segment, Source};
 use crate::error::{Error, Result};
 use crate::manifest::Manifest;
+use crate::source::{Segment, Source};
 use client::Client;
 use client::api::{DescribeSnapshotRequest, ImageChunk, ListRangesRequest, ReadSnapshotRequest};
 use core::time::Duration;
@@ -77,7 +77,12 @@ impl SnapshotSource {
         let labels = labels.get(&manifest.claim).cloned().unwrap_or_default();
         Ok(Self {
             client: client.for_images(),
-            manifest: Manifest { labels, schedule: schedule.into(), ..manifest },
+            manifest: Manifest {
+                labels,
+                cluster: found.cluster_id,
+                schedule: schedule.into(),
+                ..manifest
+            },
             bandwidth_limit: None,
         })
     }

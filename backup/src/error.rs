@@ -24,13 +24,20 @@ pub enum Error {
     /// See [`crate::Manifest::lost_offsets`].
     #[error("the block at byte {offset} was lost before this backup; try an earlier one")]
     LostBlock { offset: u64 },
+    #[error(
+        "backup {id} is damaged at byte {offset}; restore another, or repeat this with `holdfast backup restore --allow-damage`"
+    )]
+    DamagedBackup { id: String, offset: u64 },
+    /// Carries the claim or volume. The target was read, so the answer is certain.
+    #[error("the target has no backup of {0}")]
+    NoBackup(String),
     #[error("the repository is locked by {0}; try again later")]
     Locked(String),
     #[error("the repository's lock could not be renewed in time; try again")]
     LockExpired,
     /// See [`crate::Created::missed_segments`].
     #[error(
-        "{segments} MiB of {name} had changed unnoticed. The new backup is right, but earlier ones may not be; run `holdfast volume scrub`, and report it"
+        "{segments} MiB of {name} had changed unnoticed. They are right in the new backup, but may not be in earlier ones; run `holdfast volume scrub`, back up with --full, and report it"
     )]
     MissedChanges { name: String, segments: u64 },
     #[error(

@@ -5,6 +5,7 @@
 //! manifest.json
 //! ```
 
+use rustic_core::repofile::{Metadata, Node, NodeType};
 use rustic_core::{FileType, Id};
 
 pub const DATA: &str = "data";
@@ -14,7 +15,22 @@ pub const SEGMENTS: u32 = 1024;
 
 /// Both numbers are padded, because restic sorts by name.
 pub fn segment_path(segment: u32) -> String {
-    format!("{DATA}/{:06}/{segment:09}", segment / SEGMENTS)
+    format!("{DATA}/{}/{}", folder_name(segment), segment_name(segment))
+}
+
+pub fn folder_name(segment: u32) -> String {
+    format!("{:06}", segment / SEGMENTS)
+}
+
+pub fn segment_name(segment: u32) -> String {
+    format!("{segment:09}")
+}
+
+/// A file of `size` bytes, without its content. `version` becomes its modification time.
+pub fn file_node(name: &str, size: u64, version: i64) -> Node {
+    let mtime = jiff::Timestamp::from_second(version).ok();
+    let meta = Metadata { size, mode: Some(0o600), mtime, ..Metadata::default() };
+    Node::new_node(name.as_ref(), NodeType::File, meta)
 }
 
 pub fn object_path(kind: FileType, id: &Id) -> String {

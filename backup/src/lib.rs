@@ -8,30 +8,49 @@
 //! All calls block. Use them in `spawn_blocking` of a multi-threaded tokio runtime.
 #![forbid(unsafe_code)]
 
+mod archive;
 mod backend;
 mod check;
+mod cipher;
 mod cluster;
+mod clusters;
 mod create;
+mod damage;
 mod error;
+mod files;
 mod layout;
 mod lock;
 mod manifest;
+mod order;
+mod packer;
 mod packs;
+mod plan;
 mod probe;
+mod repair;
 mod repository;
 mod restore;
+mod resume;
+mod select;
 mod serve;
+mod source;
 mod target;
 #[cfg(test)]
 mod tests;
+mod verify;
 
 pub use check::{Depth, Problem};
 pub use cluster::SnapshotSource;
-pub use create::{Created, Segment, Source};
+pub use clusters::of_clusters;
+pub use create::Created;
 pub use error::Error;
-pub use manifest::{Backup, Manifest, Parameters, newest};
+pub use manifest::{Backup, Manifest, Parameters};
+pub use order::expired;
 pub use packs::Pruned;
 pub use probe::Probe;
 pub use repository::{Progress, Repository};
+pub use restore::{OnDamage, Restored};
+pub use select::{Choice, Selection, choose};
 pub use serve::Disk;
+pub use source::{Segment, Source};
 pub use target::Target;
+pub use verify::Verified;

@@ -1,4 +1,4 @@
-//! What a backup says about its volume, and which backup a restore takes.
+//! What a backup says about its volume and its origin.
 
 use crate::error::{Error, Result};
 use client::api::{Segment, Snapshot, Volume};
@@ -48,6 +48,20 @@ pub struct Manifest {
     /// The byte offsets of the 4 KiB blocks that no replica could read. They are stored as zeros.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lost_offsets: Vec<u64>,
+    /// The id of the cluster. This and the following fields are empty or 0 in the backups of release 0.3.0.
+    pub cluster: String,
+    /// Its place in the repository, from 1. The members of a group share it, and so may concurrent backups.
+    pub sequence: u64,
+    /// The place of its snapshot among those of the volume; 0 before cluster version 3.
+    pub snapshot_sequence: u64,
+    /// The sequence number of its cluster's first backup in this repository.
+    pub cluster_since: u64,
+    /// The latest date of the backups without a sequence number that existed when it began.
+    pub unsequenced_unix_ms: u64,
+    /// The id of the backup from which the volume was restored, or empty.
+    pub restored_from: String,
+    /// Where the next backup continues to compare unchanged segments.
+    pub compared_to: u32,
 }
 
 /// The settings from the volume's class, as in `Volume` of the control API.
@@ -70,6 +84,8 @@ impl Manifest {
     pub(crate) fn of(volume: Volume, snapshot: Snapshot, wrapped_key: Vec<u8>) -> Self {
         Self {
             volume: volume.name,
+            restored_from: volume.restored_from,
+            snapshot_sequence: snapshot.sequence.unwrap_or(0),
             volume_id: volume.volume_id,
             claim: volume.claim,
             persistent_volume: serde_json::from_str(&volume.binding).unwrap_or_default(),
@@ -109,12 +125,26 @@ impl Manifest {
     pub fn name(&self) -> &str {
         if self.claim.is_empty() { &self.volume } else { &self.claim }
     }
+
+    /// It is equal for the members of a group, and differs between groups.
+    pub(crate) fn moment(&self) -> (u64, &[String]) {
+        (self.unix_ms, &self.taken_with)
+    }
 }
 
 /// One volume at one moment. It is complete without any other backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Backup {
     pub manifest: Manifest,
+    /// Whether its date is in the future, or contradicts the order of its volume's backups. Only
+    /// [`crate::Repository::list`] sets this and the next two fields.
+    pub misdated: bool,
+    /// Whether it is known to lack data.
+    pub damaged: bool,
+    /// All its data have been written or read back since this time. 0 if it is damaged, or the target has
+    /// not been read completely yet.
+    pub verified_unix_ms: u64,
+    pub(crate) parent: Option<Id>,
     pub(crate) snapshot: Id,
     pub(crate) tree: TreeId,
 }
@@ -131,20 +161,31 @@ impl Backup {
     pub fn has_id(&self, text: &str) -> bool {
         text.len() >= 8 && self.snapshot.to_hex().starts_with(text)
     }
-}
 
-/// The newest backup of each name. A mover that is killed may have published only a part of a group.
-/// That part is passed over if possible, so that the group's volumes return from the same moment.
-#[must_use]
-pub fn newest(backups: &[Backup]) -> BTreeMap<&str, &Backup> {
-    let mut sorted = Vec::from_iter(backups.iter().map(|it| (it.manifest.name(), it)));
-    sorted.sort_by_key(|(_, it)| it.manifest.unix_ms);
-    let mut latest = BTreeMap::new();
-    latest.extend(sorted.iter().copied());
-    sorted.retain(|(_, Backup { manifest, .. })| {
-        let mut members = manifest.taken_with.iter().filter_map(|name| latest.get(name.as_str()));
-        members.all(|other| other.manifest.unix_ms >= manifest.unix_ms)
-    });
-    latest.extend(sorted);
-    latest
+    /// The first 8 digits of its cluster's id, or `unknown`.
+    #[must_use]
+    pub fn cluster_label(&self) -> &str {
+        match self.manifest.cluster.as_str() {
+            "" => "unknown",
+            id => id.get(..8).unwrap_or(id),
+        }
+    }
+
+    /// Whether `text` is the id or the [label](Self::cluster_label) of its cluster.
+    #[must_use]
+    pub fn is_of_cluster(&self, text: &str) -> bool {
+        text == self.cluster_label() || (text.len() >= 8 && self.manifest.cluster.starts_with(text))
+    }
+
+    /// Its id and date, for a message.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let time =
+            jiff::Timestamp::from_millisecond(self.manifest.unix_ms as i64).unwrap_or_default();
+        format!("{} of {time:.3}", self.id())
+    }
+
+    pub(crate) fn is_taken_with(&self, other: &Self) -> bool {
+        self.manifest.moment() == other.manifest.moment()
+    }
 }

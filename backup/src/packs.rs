@@ -1,8 +1,8 @@
 //! Keeps the index in line with the packs, and deletes the packs that no backup needs.
 
 use crate::backend::{Backend, Listing};
+use crate::damage;
 use crate::error::{Error, Result};
-use crate::layout::object_path;
 use crate::lock::{INIT_LOCKS, Mode};
 use crate::repository::Repository;
 use crate::target::TEST_OBJECTS;
@@ -65,24 +65,28 @@ impl Repository {
     }
 
     /// Indexes the intact packs of interrupted backups, so that their data are not uploaded again.
-    /// Fails if a pack is gone, because a new backup would rely on it.
-    pub(crate) fn adopt_packs(&self, backend: &Backend) -> Result<()> {
+    /// Records the packs that are gone as damaged, and returns the inventory from before.
+    pub(crate) fn adopt_packs(&self, backend: &Backend) -> Result<Inventory> {
         let inventory = self.inventory(backend)?;
-        if let Some(id) = inventory.broken().next() {
-            return Err(Error::Damaged(object_path(FileType::Pack, id)));
+        for id in inventory.broken() {
+            damage::record(&self.target, id)?;
         }
         let mut intact = Listing::new();
-        for (id, size) in inventory.unindexed {
-            match backend.verified(FileType::Pack, &id) {
-                Err(error) if error.is_damage() => {}
-                read => intact.extend([read.map(|_| (id, size))?]),
+        for (id, size) in &inventory.unindexed {
+            if backend.is_intact(FileType::Pack, id)? {
+                intact.insert(*id, *size);
             }
         }
-        if intact.is_empty() {
+        self.add_to_index(backend, intact)?;
+        Ok(inventory)
+    }
+
+    pub(crate) fn add_to_index(&self, backend: &Backend, packs: Listing) -> Result<()> {
+        if packs.is_empty() {
             return Ok(());
         }
         // Without any index to see, it can only add.
-        self.reindex(&backend.showing(FileType::Index, Listing::new()), intact)
+        self.reindex(&backend.showing(FileType::Index, Listing::new()), packs)
     }
 
     /// Makes the index that `backend` lists describe exactly `packs`.
@@ -107,9 +111,10 @@ impl Repository {
         self.target.delete_old(TEST_OBJECTS)?;
         self.target.delete_old(INIT_LOCKS)?;
         // `rustic_core` overlooks unindexed packs unless it has to rewrite the index anyway.
-        self.adopt_packs(&backend)?;
+        self.discard_damaged(&backend)?;
         backend.update_catalog(&[], &[])?;
-        let (rustic, before) = (self.rustic(&backend)?, stored()?);
+        let rustic = self.rustic(&self.sparing_interrupted(&backend)?)?;
+        let before = stored()?;
         // Repacking needs free space, so the packs that are wholly unused go first.
         for max_repack in [LimitOption::Percentage(0), LimitOption::Unlimited] {
             // One pass marks packs. The next lists the backups again, and deletes what is still unused.
@@ -125,6 +130,11 @@ impl Repository {
                 }
             }
         }
+        // Pruning would have failed if a backup still lacked anything.
+        for pack in damage::known(&self.target)? {
+            damage::forget(&self.target, &pack)?;
+        }
+        self.prune_records(stored()? > 0)?;
         let bytes = before.saturating_sub(stored()?);
         if self.target.is_versioned() {
             return Ok(Pruned::KeptAsVersions { bytes });

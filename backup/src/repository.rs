@@ -1,20 +1,24 @@
-//! Opens or creates a repository, and reads its backups and their files.
+//! Opens or creates a repository, and lists its backups.
 
-use crate::backend::Backend;
+use crate::backend::{Backend, Listing};
+use crate::cipher::Cipher;
+use crate::damage::{self, Packs};
 use crate::error::{Error, Result};
-use crate::layout::{DATA, MANIFEST, hash, object_path};
+use crate::files::{Files, Stranded};
+use crate::layout::object_path;
 use crate::lock::{INIT_LOCKS, Lock, Locks, Mode};
-use crate::manifest::{Backup, Manifest};
+use crate::manifest::Backup;
+use crate::order;
 use crate::target::{Target, name_wrong_setting};
-use bytes::Bytes;
+use client::backup::now_unix_ms;
 use core::time::Duration;
-use rustic_core::repofile::{BlobType, Chunker, KeyFile, MasterKey, Node, SnapshotFile, Tree};
+use rustic_core::repofile::{Chunker, IndexFile, KeyFile, MasterKey, SnapshotFile};
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, Id, IndexedFullStatus, KeyOptions, OpenStatus,
-    RepositoryBackends, RepositoryOptions, TreeId,
+    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, RepositoryBackends,
+    RepositoryOptions,
 };
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The tag of the restic snapshots that are backups. Others are left alone.
 pub(crate) const TAG: &str = "holdfast";
@@ -83,12 +87,7 @@ impl Repository {
             return Ok(repository);
         }
         let backend = Backend::new(target, Some(lock.lease.clone()));
-        if !backend.catalog()?.is_empty() || !backend.listing(FileType::Pack)?.is_empty() {
-            return Err(Error::invalid(
-                "target",
-                "it has the data of a repository, but not its file `config`; put that back, or use another location",
-            ));
-        }
+        Self::check_unused(target)?;
         let credentials = match leftover_key(&backend, password)? {
             Some(key) => Credentials::Masterkey(key),
             None => Credentials::password(password),
@@ -103,46 +102,92 @@ impl Repository {
         Ok(Self { target: target.clone(), key: backend.explain(created)?.key() })
     }
 
-    /// All backups, oldest first. Damaged ones are logged and left out.
+    /// Makes sure that a target without a repository has no remains of one either.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if it has, and [`Error::Target`].
+    pub fn check_unused(target: &Target) -> Result<()> {
+        let backend = Backend::new(target, None);
+        if !backend.catalog()?.is_empty() || !backend.listing(FileType::Pack)?.is_empty() {
+            return Err(Error::invalid(
+                "target",
+                "it has the data of a repository, but not its file `config`; put that back, or use another location",
+            ));
+        }
+        Ok(())
+    }
+
+    /// All backups, oldest first by their sequence. Those without a readable manifest are logged and left out.
     ///
     /// # Errors
     /// [`Error::Target`].
     pub fn list(&self) -> Result<Vec<Backup>> {
-        let (backups, damaged) = self.backups(&Backend::new(&self.target, None))?;
-        for id in damaged {
+        let backend = Backend::new(&self.target, None);
+        let (mut backups, unreadable) = self.backups(&backend)?;
+        for id in unreadable {
             tracing::warn!("{}", Error::Damaged(format!("backup {id}")));
+        }
+        let mut stored = BTreeMap::new();
+        for object in self.target.list(FileType::Snapshot.dirname())? {
+            if let Some(id) = object.location.filename().and_then(|name| name.parse().ok()) {
+                stored.insert(id, object.last_modified.timestamp_millis().max(0) as u64);
+            }
+        }
+        order::mark_misdated(&mut backups, &stored, now_unix_ms());
+        let damaged = damage::known(&self.target)?;
+        if !damaged.is_empty() {
+            self.files_without(&backend, &damaged)?.mark_damaged(&mut backups)?;
+        }
+        let verified_unix_ms = self.verified_unix_ms(now_unix_ms())?;
+        for backup in backups.iter_mut().filter(|backup| !backup.damaged) {
+            backup.verified_unix_ms = verified_unix_ms;
         }
         Ok(backups)
     }
 
-    /// The readable backups, and the ids of the others.
+    /// Makes sure that [`Self::list`] has left nothing out, before a volume is said to have no backup.
+    ///
+    /// # Errors
+    /// [`Error::Damaged`] for a backup that cannot be read, and [`Error::Target`].
+    pub fn check_listing(&self) -> Result<()> {
+        let (_, unreadable) = self.backups(&Backend::new(&self.target, None))?;
+        match unreadable.first() {
+            Some(id) => Err(Error::Damaged(format!("backup {id}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// The readable backups, oldest first, and the ids of the others.
     pub(crate) fn backups(&self, backend: &Backend) -> Result<(Vec<Backup>, Vec<Id>)> {
-        let (rustic, mut files) = (self.rustic(backend)?, None);
+        let rustic = self.rustic(backend)?;
+        let mut files: Option<Files> = None;
         let mut read = |id: Id| {
             let snapshot: SnapshotFile = backend.explain(rustic.get_file(&id.into()))?;
             if !snapshot.tags.contains(TAG) {
                 return Ok(None);
             }
             // restic drops the description when it copies or tags a snapshot.
-            let manifest = match (
-                snapshot.description.and_then(|it| serde_json::from_str(&it).ok()),
-                &mut files,
-            ) {
+            let described = snapshot.description.and_then(|text| serde_json::from_str(&text).ok());
+            let manifest = match (described, &mut files) {
                 (Some(manifest), _) => manifest,
-                (None, Some(files)) => Files::manifest(files, snapshot.tree)?,
+                (None, Some(files)) => files.manifest(snapshot.tree)?,
                 (None, files) => files.insert(self.files(backend)?).manifest(snapshot.tree)?,
             };
-            Ok::<_, Error>(Some(Backup { manifest, snapshot: id, tree: snapshot.tree }))
+            let parent = snapshot.parent.map(|parent| *parent);
+            let backup =
+                Backup { manifest, snapshot: id, tree: snapshot.tree, parent, ..Backup::default() };
+            Ok::<_, Error>(Some(backup))
         };
-        let (mut backups, mut damaged) = (Vec::new(), Vec::new());
+        let mut backups = Vec::new();
+        let mut unreadable = Vec::new();
         for id in backend.listing(FileType::Snapshot)?.into_keys() {
             match read(id) {
-                Err(error) if error.is_damage() => damaged.push(id),
+                Err(error) if error.is_damage() => unreadable.push(id),
                 read => backups.extend(read?),
             }
         }
-        backups.sort_by_key(|it| it.manifest.unix_ms);
-        Ok((backups, damaged))
+        order::arrange(&mut backups);
+        Ok((backups, unreadable))
     }
 
     /// Their data stay until [`Self::prune`], so a restore that is running is not disturbed.
@@ -197,10 +242,56 @@ impl Repository {
 
     /// Loads the index, which takes about 50 bytes for each distinct segment in the repository.
     pub(crate) fn files(&self, backend: &Backend) -> Result<Files> {
-        Ok(Files {
-            rustic: backend.explain(self.rustic(backend)?.to_indexed())?,
-            backend: backend.clone(),
-        })
+        self.files_without(backend, &damage::known(&self.target)?)
+    }
+
+    /// Loads the readable index files, as if they did not list the `damaged` packs.
+    pub(crate) fn files_without(&self, backend: &Backend, damaged: &Packs) -> Result<Files> {
+        let load = |backend: &Backend, indexes: Listing, stranded| {
+            let backend = backend.showing(FileType::Index, indexes.clone());
+            let rustic = backend.explain(self.rustic(&backend)?.to_indexed())?;
+            let cipher = Cipher::new(&self.key);
+            Ok::<_, Error>(Files {
+                rustic,
+                backend,
+                cipher,
+                indexes,
+                stranded,
+                found_damaged: Mutex::default(),
+            })
+        };
+        let listed = backend.listing(FileType::Index)?;
+        if damaged.is_empty() {
+            match load(backend, listed.clone(), BTreeMap::new()) {
+                Err(error) if error.is_damage() => {}
+                loaded => return loaded,
+            }
+        }
+
+        let rustic = self.rustic(backend)?;
+        let mut corrected = backend.clone();
+        let mut readable = Listing::new();
+        let mut stranded = BTreeMap::<Id, Vec<Stranded>>::new();
+        for (id, size) in listed {
+            let mut index: IndexFile = match backend.explain(rustic.get_file(&id.into())) {
+                Err(error) if error.is_damage() => continue,
+                read => read?,
+            };
+            readable.insert(id, size);
+            let removed =
+                Vec::from_iter(index.packs.extract_if(.., |pack| damaged.contains(&*pack.id)));
+            if !removed.is_empty() {
+                let text = serde_json::json!(index).to_string();
+                let encrypted = Cipher::new(&self.key).encrypt(text.as_bytes());
+                corrected = corrected.with_object(FileType::Index, id, encrypted.into());
+            }
+            for pack in removed {
+                for blob in pack.blobs {
+                    stranded.entry(*blob.id).or_default().push(Stranded { pack: *pack.id, blob });
+                }
+            }
+        }
+        load(&corrected, readable, stranded)
     }
 }
 
@@ -217,53 +308,4 @@ fn leftover_key(backend: &Backend, password: &str) -> Result<Option<MasterKey>> 
         }
     }
     Ok(None)
-}
-
-/// The contents of backups. Everything that it returns has the hash under which it was stored.
-pub(crate) struct Files {
-    pub rustic: rustic_core::Repository<IndexedFullStatus>,
-    pub backend: Backend,
-}
-
-impl Files {
-    fn blob(&self, kind: BlobType, id: &Id) -> Result<Bytes> {
-        match self.backend.explain(self.rustic.cat_blob(kind, &id.to_hex())) {
-            Ok(bytes) if hash(&bytes) == *id => Ok(bytes),
-            Ok(_) | Err(Error::Format(_)) => Err(Error::Damaged(format!("blob {id}"))),
-            Err(error) => Err(error),
-        }
-    }
-
-    pub fn nodes(&self, tree: TreeId) -> Result<Vec<Node>> {
-        let parsed = serde_json::from_slice::<Tree>(&self.blob(BlobType::Tree, &tree)?);
-        parsed.map(|it| it.nodes).map_err(|_| Error::Damaged(format!("tree {tree}")))
-    }
-
-    pub fn read(&self, file: &Node) -> Result<Bytes> {
-        let blobs = file.content.iter().flatten().map(|id| self.blob(BlobType::Data, id));
-        Ok(match &blobs.collect::<Result<Vec<_>>>()?[..] {
-            [only] => only.clone(),
-            several => several.concat().into(),
-        })
-    }
-
-    fn manifest(&self, root: TreeId) -> Result<Manifest> {
-        let file = self.nodes(root)?.into_iter().find(|it| it.name == MANIFEST);
-        let bytes = file.map(|it| self.read(&it)).transpose()?.unwrap_or_default();
-        serde_json::from_slice(&bytes).map_err(|_| Error::Damaged(MANIFEST.into()))
-    }
-
-    /// The folders of a backup's segments, by number.
-    pub fn folders(&self, backup: &Backup) -> Result<BTreeMap<u32, Node>> {
-        self.children(self.nodes(backup.tree)?.iter().find(|it| it.name == DATA))
-    }
-
-    /// The contents of a folder, by number.
-    pub fn children(&self, folder: Option<&Node>) -> Result<BTreeMap<u32, Node>> {
-        let nodes = folder.and_then(|it| it.subtree).map(|tree| self.nodes(tree)).transpose()?;
-        let numbered = |node: Node| {
-            Ok((node.name.parse().map_err(|_| Error::Damaged(node.name.clone()))?, node))
-        };
-        nodes.into_iter().flatten().map(numbered).collect()
-    }
 }

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod append_only;
+mod damage;
+mod long;
 mod s3;
 mod serve;
 mod store;
@@ -9,7 +11,7 @@ mod store;
 use crate::backend::Backend;
 use crate::error::Result;
 use crate::lock::Mode;
-use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target, newest};
+use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target};
 use core::time::Duration;
 use rustic_core::FileType;
 use rustic_core::repofile::BlobType;
@@ -28,7 +30,15 @@ struct Letters {
 impl Source for Letters {
     fn manifest(&self) -> Manifest {
         let (size_bytes, unix_ms) = (self.data.len() as u64 * REGION, self.day * 86_400_000);
-        Manifest { snapshot_id: self.map.into(), size_bytes, unix_ms, ..Manifest::default() }
+        // Volumes only grow, so the size also orders their snapshots.
+        let snapshot_sequence = self.data.len() as u64;
+        Manifest {
+            snapshot_id: self.map.into(),
+            snapshot_sequence,
+            size_bytes,
+            unix_ms,
+            ..Manifest::default()
+        }
     }
 
     fn changed(&self, base: &str) -> Result<Option<Vec<u32>>> {
@@ -103,13 +113,17 @@ impl Fixture {
             .remove(0))
     }
 
-    /// What each listed backup contains.
+    /// What each listed backup contains. `#` is a damaged segment, and also a backup without its folder.
     fn contents(&self) -> Vec<String> {
         let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
         let read = |backup: &Backup| {
-            let segments = files.children(files.folders(backup).unwrap().get(&0)).unwrap();
-            let letter = |index| {
-                segments.get(&index).map_or('.', |file| files.read(file).unwrap()[0].into())
+            let folders = files.folders(backup);
+            let Ok(segments) = folders.and_then(|folders| files.children(folders.get(&0))) else {
+                return "#".to_owned();
+            };
+            let letter = |index| match segments.get(&index) {
+                Some(file) => files.read(file).map_or('#', |data| data[0].into()),
+                None => '.',
             };
             (0..(backup.manifest.size_bytes / REGION) as u32).map(letter).collect()
         };
@@ -187,13 +201,20 @@ fn only_changes_are_read_and_each_backup_stands_alone() {
 }
 
 #[test]
-fn a_change_that_the_map_lacks_is_found_after_30_days() {
-    let fixture = Fixture::with(&["abc"]);
-    for (data, map, day, missed) in [("Xbd", "abd", 29, 0), ("Xbe", "abe", 30, 1)] {
-        let created = fixture.repository.back_up(&[&Letters { data, map, day }], false, &|_, _| ());
-        assert_eq!(created.unwrap()[0].missed_segments, missed);
+fn the_order_is_that_of_the_snapshots_whatever_their_dates() {
+    let fixture = Fixture::with(&[]);
+    for (data, day) in [("a", 1), ("b", 11), ("c", 2), ("d", 3)] {
+        fixture.back_up(data, day).unwrap();
     }
-    assert_eq!(fixture.contents(), ["abc", "abd", "Xbe"]);
+    assert_eq!(fixture.contents(), ["a", "b", "c", "d"]);
+    let misdated =
+        Vec::from_iter(fixture.repository.list().unwrap().iter().map(|backup| backup.misdated));
+    assert_eq!(misdated, [false, true, false, false]);
+
+    // The upload of the shorter, earlier snapshot is repeated after that of a later one.
+    fixture.back_up("eee", 5).unwrap();
+    fixture.back_up("ff", 6).unwrap();
+    assert_eq!(fixture.contents()[4..], ["ff", "eee"]);
 }
 
 #[test]
@@ -344,20 +365,4 @@ fn a_repository_is_created_once_and_never_over_data() {
     let target = Fixture::with(&["a"]).repository.target;
     target.delete("config").unwrap();
     assert!(matches!(Repository::create(&target, "key"), Err(Error::Invalid { .. })));
-}
-
-#[test]
-fn a_partly_published_group_is_passed_over() {
-    let backup = |(name, unix_ms): (&str, u64)| Backup {
-        manifest: Manifest {
-            volume: name.into(),
-            unix_ms,
-            taken_with: vec!["data".into(), "wal".into()],
-            ..Manifest::default()
-        },
-        snapshot: Default::default(),
-        tree: Default::default(),
-    };
-    let all = [("data", 2), ("data", 1), ("wal", 1), ("wal", 2)].map(backup);
-    assert_eq!([2, 3, 4].map(|count| newest(&all[..count])["data"].manifest.unix_ms), [2, 1, 2]);
 }

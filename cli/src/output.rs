@@ -108,7 +108,9 @@ pub fn ago(unix_seconds: u64) -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     match (unix_seconds, now.saturating_sub(unix_seconds)) {
         (0, _) => "never".to_owned(),
-        _ if client::backup::is_after(unix_seconds * 1000, now * 1000) => "in the future".to_owned(),
+        _ if client::backup::is_after(unix_seconds * 1000, now * 1000) => {
+            "in the future".to_owned()
+        }
         (_, seconds @ 0..120) => format!("{seconds} s ago"),
         (_, seconds @ 120..7200) => format!("{} min ago", seconds / 60),
         (_, seconds) => format!("{} h ago", seconds / 3600),

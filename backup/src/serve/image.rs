@@ -6,9 +6,10 @@
 use super::recent::Recent;
 use crate::backend::{Backend, Listing};
 use crate::error::{Error, Result};
+use crate::files::Files;
 use crate::layout::SEGMENTS;
 use crate::manifest::{Backup, Manifest};
-use crate::repository::{Files, Repository};
+use crate::repository::Repository;
 use bytes::Bytes;
 use encryption::{DataKey, Passphrase, SectorCipher};
 use rustic_core::FileType;

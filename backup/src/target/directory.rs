@@ -54,9 +54,15 @@ fn sweep(folder: &Path, write_timeout: Duration) -> io::Result<()> {
 
 fn is_partial(entry: &fs::DirEntry) -> bool {
     match entry.file_name().to_string_lossy().split_once('#') {
-        Some((name, _)) => name == "snapshots" || name.parse::<rustic_core::Id>().is_ok(),
+        Some((name, _)) => name == "snapshots" || is_generated(name),
         None => false,
     }
+}
+
+/// Whether `name` is an id, or the numbers and hashes that name a record in `holdfast`.
+fn is_generated(name: &str) -> bool {
+    name.len() >= 16
+        && name.chars().all(|character| character.is_ascii_hexdigit() || character == '-')
 }
 
 fn age(entry: &fs::DirEntry) -> Option<Duration> {

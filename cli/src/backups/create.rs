@@ -1,6 +1,6 @@
 //! `holdfast backup create` and `upload`.
 
-use super::repository::{RepositoryOptions, check_version, to_json, wait};
+use super::repository::{RepositoryOptions, check_version, to_json, wait, warn_about};
 use crate::output::{Output, Table, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
@@ -44,7 +44,7 @@ pub struct UploadArguments {
 struct Common {
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Read all data, and compare them with the last backup. This happens every 30 days anyway.
+    /// Read all data, both of the volumes and in the target. Otherwise that is spread over a month.
     #[arg(long)]
     full: bool,
     /// Create a repository if there is none, even if the target has had one.
@@ -79,13 +79,25 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
         .snapshots
         .iter()
         .map(|it| SnapshotSource::open(&client, &it.snapshot_id, "", &labels));
-    let created = back_up(&repository, sources.collect::<Result<Vec<_>, _>>()?, common)
-        .inspect_err(|_| {
-            // Otherwise the next backup deletes it.
-            let _ = wait(client.delete_group_snapshot(&group.group_id));
-        })?;
+    let sources = sources.collect::<Result<Vec<_>, _>>()?;
+    // After a failure the snapshot stays, so that the next backup can continue from it.
+    let progress = Progress::begin("verify", Unit::Bytes, "the next backup continues it");
+    let verified = repository.verify(&|done, all| progress.bytes(done, all, ""))?;
+    drop(progress);
+    let created = back_up(&repository, sources, common)?;
     wait(series.backed_up(&client, &group))
         .context("the backup is complete, but the cluster has not recorded it")?;
+    if verified.damaged_packs > 0 {
+        eprintln!(
+            "warning: the target has {} damaged packs, which no new backup relies on",
+            verified.damaged_packs
+        );
+    }
+    let mut listed = repository.list().context("the backup is complete, but cannot be listed")?;
+    listed.retain(|backup| {
+        backup.damaged || created.iter().any(|new| new.backup.id() == backup.id())
+    });
+    warn_about(&listed);
     report(&created, output)
 }
 
@@ -124,8 +136,7 @@ fn back_up(
     options: &Common,
 ) -> Result<Vec<Created>> {
     sources.iter_mut().for_each(|it| it.bandwidth_limit = options.bandwidth_limit);
-    let progress =
-        Progress::begin("backup", Unit::Bytes, "the next backup reuses what was uploaded");
+    let progress = Progress::begin("backup", Unit::Bytes, "the next backup continues it");
     let sources = Vec::from_iter(sources.iter().map(|it| it as &dyn Source));
     Ok(repository.back_up(&sources, options.full, &|done, all| progress.bytes(done, all, ""))?)
 }

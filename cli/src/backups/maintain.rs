@@ -1,16 +1,15 @@
-//! `holdfast backup list`, `check`, `delete` and `prune`, which need no cluster.
+//! `holdfast backup list`, `verify`, `check`, `delete` and `prune`, which need no cluster.
 
-use super::repository::{RepositoryOptions, is_called, not_found, show, to_json};
+use super::repository::{RepositoryOptions, is_called, not_found, show, to_json, warn_about};
 use crate::confirm::Confirmation;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use anyhow::{Context as _, Result, ensure};
-use backup::{Backup, Depth, Manifest, Problem, Pruned, Repository};
+use backup::{Backup, Depth, Problem, Pruned, Repository};
 use client::backup::{Retention, parse_age};
 use core::num::NonZeroUsize;
 use core::time::Duration;
 use serde_json::json;
-use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ListArguments {
@@ -23,7 +22,42 @@ pub struct ListArguments {
 pub fn list(arguments: &ListArguments, output: Output) -> Result<()> {
     let mut backups = arguments.repository.open()?.list()?;
     backups.retain(|it| arguments.name.iter().all(|name| is_called(it, name)));
+    warn_about(&backups);
     show(&backups, output)
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct VerifyArguments {
+    #[command(flatten)]
+    repository: RepositoryOptions,
+}
+
+/// Damage is a result and not a failure, because running it again would change nothing.
+pub fn verify(arguments: &VerifyArguments, output: Output) -> Result<()> {
+    let repository = arguments.repository.open()?;
+    let progress = Progress::begin("verify", Unit::Bytes, "the next run continues it");
+    let verified = repository.verify(&|done, all| progress.bytes(done, all, ""))?;
+    drop(progress);
+    warn_about(&verified.damaged_backups);
+    let fields = json!({
+        "verified_unix_ms": verified.verified_unix_ms,
+        "read_bytes": verified.read_bytes,
+        "damaged_packs": verified.damaged_packs,
+        "damaged_backups": verified.damaged_backups.len(),
+    });
+    output.show(&fields, || {
+        let mut table = Table::new(&["READ", "DAMAGED PACKS", "DAMAGED BACKUPS", "ALL READ SINCE"]);
+        table.row([
+            size(verified.read_bytes),
+            verified.damaged_packs.to_string(),
+            verified.damaged_backups.len().to_string(),
+            match verified.verified_unix_ms {
+                0 => "not yet".to_owned(),
+                unix_ms => rfc3339(unix_ms),
+            },
+        ]);
+        table
+    })
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -33,7 +67,7 @@ pub struct CheckArguments {
     /// Do not download the data. This finds missing objects, but little damage.
     #[arg(long)]
     quick: bool,
-    /// Move damaged objects aside, so that the next backups store their data again.
+    /// Save what is intact in damaged objects, and move them out of the repository.
     #[arg(long, conflicts_with = "quick")]
     repair: bool,
 }
@@ -117,6 +151,9 @@ pub struct PruneArguments {
     /// Apply the rule to the backups of this schedule [default: to the manual ones].
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
+    /// Apply it to the backups of this cluster. Required if several have such backups; may be repeated.
+    #[arg(long, value_name = "ID")]
+    cluster: Vec<String>,
     #[command(flatten)]
     confirmation: Confirmation,
 }
@@ -126,16 +163,12 @@ pub fn prune(arguments: &PruneArguments, output: Output) -> Result<()> {
     let retention = Retention { count: arguments.keep_last, within: arguments.keep_within };
     let mut backups = repository.list()?;
     backups.retain(|it| it.manifest.schedule == arguments.schedule.as_deref().unwrap_or_default());
-    // Groups expire as a whole, so that a partly published one cannot break up the one before it.
-    let group = |it: &Manifest| (it.unix_ms, it.taken_with.clone());
-    // By id: the backups of a new, empty volume must not push out those of its claim's earlier volume.
-    let mut volumes = BTreeMap::<_, Vec<_>>::new();
-    for Backup { manifest, .. } in &backups {
-        volumes.entry(&manifest.volume_id).or_default().push((manifest.unix_ms, group(manifest)));
+    warn_about(&backups);
+    let mut expired = backup::expired(&backups, retention);
+    if !expired.is_empty() {
+        expired = backup::expired(&backup::of_clusters(&backups, &arguments.cluster)?, retention);
     }
-    let expired = retention.expired_groups(volumes.into_values());
-    backups.retain(|it| expired.contains(&group(&it.manifest)));
-    remove(&repository, &backups, arguments.confirmation, output)
+    remove(&repository, &expired, arguments.confirmation, output)
 }
 
 fn remove(

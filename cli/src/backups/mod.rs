@@ -1,6 +1,8 @@
 //! `holdfast backup`. It runs on the user's machine, or in the pod of a data mover.
 
+mod choice;
 mod create;
+mod download;
 mod maintain;
 mod probe;
 mod repository;
@@ -32,6 +34,11 @@ pub enum BackupCommand {
     Probe(probe::ProbeArguments),
     /// List the backups in a target. This needs no cluster.
     List(maintain::ListArguments),
+    /// Read the share of the target that is due, and save what is intact in damaged objects.
+    ///
+    /// Schedules and `create` do this in each run, so that everything is read within a month. The next
+    /// backups store again what is damaged. It deletes nothing, and needs no cluster.
+    Verify(maintain::VerifyArguments),
     /// Find damaged and missing objects, and name the backups that need them.
     Check(maintain::CheckArguments),
     /// Delete backups, and free their space.
@@ -42,7 +49,7 @@ pub enum BackupCommand {
     Upload(create::UploadArguments),
     /// Restore into the volume of a claim. Runs in the pod of a data mover.
     #[command(hide = true)]
-    Download(restore::DownloadArguments),
+    Download(download::DownloadArguments),
 }
 
 pub async fn run(options: TargetOptions, command: BackupCommand, output: Output) -> Result<()> {
@@ -50,10 +57,11 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
         BackupCommand::Create(it) => create::create(&options, &it, output),
         BackupCommand::Upload(it) => create::upload(&options, &it, output),
         BackupCommand::Restore(it) => restore::restore(&options, &it, output),
-        BackupCommand::Download(it) => restore::download(&options, &it, output),
+        BackupCommand::Download(it) => download::download(&options, &it, output),
         BackupCommand::Serve(arguments) => serve::serve(&arguments),
         BackupCommand::Probe(arguments) => probe::probe(&arguments, output),
         BackupCommand::List(it) => maintain::list(&it, output),
+        BackupCommand::Verify(arguments) => maintain::verify(&arguments, output),
         BackupCommand::Check(it) => maintain::check(&it, output),
         BackupCommand::Delete(it) => maintain::delete(&it, output),
         BackupCommand::Prune(it) => maintain::prune(&it, output),
@@ -64,10 +72,13 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
 /// The exit status for a failed command, from which the controller of a mover's Job learns the cause.
 pub fn exit_status(error: &anyhow::Error) -> ExitCode {
     match error.downcast_ref() {
-        Some(backup::Error::Invalid { .. } | backup::Error::AppendOnly(_)) => {
-            client::backup::EXIT_INVALID.into()
-        }
+        Some(
+            backup::Error::Invalid { .. }
+            | backup::Error::AppendOnly(_)
+            | backup::Error::DamagedBackup { .. },
+        ) => client::backup::EXIT_INVALID.into(),
         Some(backup::Error::MissedChanges { .. }) => client::backup::EXIT_MISSED_CHANGES.into(),
+        Some(backup::Error::NoBackup(_)) => client::backup::EXIT_NO_BACKUP.into(),
         _ => ExitCode::FAILURE,
     }
 }

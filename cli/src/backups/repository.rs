@@ -1,6 +1,6 @@
 //! The options that select a repository, and what the backup commands share.
 
-use crate::output::{Output, Table, rfc3339, size};
+use crate::output::{Output, Table, ago, rfc3339, size};
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
 use client::Client;
@@ -118,15 +118,44 @@ pub fn not_found(text: &str) -> Error {
 pub fn to_json(backup: &Backup) -> Value {
     let mut fields = json!(backup.manifest);
     fields["id"] = json!(backup.id());
+    fields["misdated"] = json!(backup.misdated);
+    fields["damaged"] = json!(backup.damaged);
+    fields["verified_unix_ms"] = json!(backup.verified_unix_ms);
     fields["encrypted"] = json!(backup.manifest.wrapped_key.is_some());
     fields.as_object_mut().and_then(|all| all.remove("wrapped_key"));
     fields
 }
 
+/// Names the backups that have a wrong date, or lack data.
+pub fn warn_about(backups: &[Backup]) {
+    for backup in backups {
+        let subject = format!("backup {} ({})", backup.describe(), backup.manifest.name());
+        if backup.misdated {
+            eprintln!(
+                "warning: {subject} is dated in the future or out of order, so its date is ignored; check the clocks of the nodes, of this machine and of the target"
+            );
+        }
+        if backup.damaged {
+            eprintln!(
+                "warning: {subject} is damaged; if the next backup does not heal it, delete it, or restore it with --allow-damage"
+            );
+        }
+    }
+}
+
 pub fn show(backups: &[Backup], output: Output) -> Result<()> {
     output.show(&backups.iter().map(to_json).collect(), || {
-        let mut table =
-            Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "VOLUME ID", "SCHEDULE"]);
+        let mut table = Table::new(&[
+            "ID",
+            "CLAIM OR NAME",
+            "TIME",
+            "SIZE",
+            "DATA",
+            "VOLUME ID",
+            "CLUSTER",
+            "VERIFIED",
+            "SCHEDULE",
+        ]);
         for backup @ Backup { manifest, .. } in backups {
             table.row([
                 backup.id(),
@@ -135,6 +164,8 @@ pub fn show(backups: &[Backup], output: Output) -> Result<()> {
                 size(manifest.size_bytes),
                 size(manifest.data_bytes),
                 manifest.volume_id.chars().take(8).collect(),
+                backup.cluster_label().into(),
+                if backup.damaged { "DAMAGED".into() } else { ago(backup.verified_unix_ms / 1000) },
                 manifest.schedule.clone(),
             ]);
         }

@@ -1,27 +1,29 @@
-//! `holdfast backup restore` and `download`.
+//! `holdfast backup restore`.
 
-use super::repository::{
-    RepositoryOptions, check_version, invalid, is_called, not_found, show, wait,
-};
-use crate::output::{Output, rfc3339};
+use super::choice::{ChoiceOptions, Chooser};
+use super::repository::{RepositoryOptions, check_version, invalid, show, wait};
+use crate::output::{Output, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
 use crate::{adopt, tunnel, volume};
-use anyhow::{Result, bail, ensure};
-use backup::{Backup, Manifest, Repository, newest};
+use anyhow::{Context as _, Result, bail, ensure};
+use backup::{Backup, Manifest, OnDamage, Repository, Restored};
 use client::Client;
 use client::api::create_volume_request::Source;
 use client::api::{
     CreateVolumeRequest, ModifyVolumeRequest, Node, RecordBindingRequest, Volume, VolumeState,
 };
+use core::ops::Range;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct RestoreArguments {
-    /// The id of a backup, or a volume or claim (NAMESPACE/NAME) for its newest backup.
+    /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for its newest backup that is not newer
+    /// than the rest of its group.
     #[arg(group = "what")]
-    backup: Option<String>,
+    backups: Vec<String>,
     /// Restore all claims of this namespace.
     #[arg(long, short, group = "what")]
     namespace: Option<String>,
@@ -30,9 +32,8 @@ pub struct RestoreArguments {
     all: bool,
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Ignore the backups after this time, such as 2026-12-24T18:00:00Z.
-    #[arg(long, value_name = "TIME")]
-    before: Option<jiff::Timestamp>,
+    #[command(flatten)]
+    choice: ChoiceOptions,
     /// Give the new volume this name, and no claim unless --claim is given.
     #[arg(long, conflicts_with_all = ["namespace", "all"])]
     name: Option<String>,
@@ -42,39 +43,30 @@ pub struct RestoreArguments {
     /// Number of replicas, 1 to 3 [default: as in the backup].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     repl: Option<u32>,
-    /// List the selected backups, without contacting the cluster.
+    /// Go on past data that are damaged in the target. They are listed, and become lost blocks.
+    #[arg(long)]
+    allow_damage: bool,
+    /// List the selected backups, and restore nothing. This needs no cluster.
     #[arg(long)]
     dry_run: bool,
 }
 
 impl RestoreArguments {
-    fn select(&self, all: &[Backup]) -> Result<Vec<Backup>> {
-        let limit = self.before.map_or(u64::MAX, |it| it.as_millisecond().max(0) as u64);
-        let all = Vec::from_iter(all.iter().filter(|it| it.manifest.unix_ms <= limit).cloned());
-        let not_found = |text: &str| match self.before {
-            Some(time) => invalid(
-                "--before",
-                format!("{text:?} has no backup up to {time}; see `holdfast backup list`"),
-            ),
-            None => not_found(text),
-        };
-        if let Some(text) = &self.backup {
-            let chosen =
-                all.iter().rfind(|it| is_called(it, text)).ok_or_else(|| not_found(text))?;
-            warn_about_group(&chosen.manifest, &all);
-            return Ok(vec![chosen.clone()]);
+    /// One result for each volume. A wrong name or id fails the whole command.
+    fn select(&self, all: &[Backup], own_cluster: &str) -> Result<Vec<Result<Backup>>> {
+        let chooser = Chooser { all, options: &self.choice, own_cluster };
+        if self.backups.is_empty() {
+            let prefix = self.namespace.as_ref().map(|name| format!("{name}/")).unwrap_or_default();
+            return chooser.each(&prefix);
         }
-        let prefix = self.namespace.as_ref().map(|it| format!("{it}/")).unwrap_or_default();
-        let mut chosen = Vec::from_iter(
-            newest(&all).into_values().filter(|it| it.manifest.claim.starts_with(&prefix)).cloned(),
-        );
-        // A volume that has had several claims returns with its last.
-        chosen.sort_by_key(|it| {
-            (it.manifest.volume.clone(), core::cmp::Reverse(it.manifest.unix_ms))
-        });
-        chosen.dedup_by(|older, newer| older.manifest.volume == newer.manifest.volume);
-        chosen.iter().for_each(|it| warn_about_moment(&it.manifest, &chosen, &all));
-        ensure!(!chosen.is_empty(), not_found(&format!("{prefix}*")));
+        if self.backups.len() > 1 && (self.name.is_some() || self.claim.is_some()) {
+            let reason = format!("--name and --claim take one backup, not {}", self.backups.len());
+            return Err(invalid("backup", reason).into());
+        }
+        let mut chosen = Vec::new();
+        for text in &self.backups {
+            chosen.push(Ok(chooser.one(text)?));
+        }
         Ok(chosen)
     }
 
@@ -94,36 +86,6 @@ impl RestoreArguments {
     }
 }
 
-fn warn_about_group(manifest: &Manifest, all: &[Backup]) {
-    let is_present = |name: &str| {
-        all.iter().any(|it| it.manifest.name() == name && it.manifest.unix_ms == manifest.unix_ms)
-    };
-    if let Some(other) = manifest.taken_with.iter().find(|name| !is_present(name)) {
-        eprintln!(
-            "{} was taken together with {other}, which has no backup of that moment; --before selects an earlier one.",
-            manifest.name()
-        );
-    }
-}
-
-fn warn_about_moment(manifest: &Manifest, chosen: &[Backup], all: &[Backup]) {
-    let (name, time) = (manifest.name(), rfc3339(manifest.unix_ms));
-    let is_later = |it: &&Backup| it.manifest.unix_ms > manifest.unix_ms;
-    if all.iter().filter(is_later).any(|it| it.manifest.name() == name) {
-        eprintln!("{name} returns from {time}, because the rest of its group has no later backup.");
-    }
-    if let Some(other) = chosen
-        .iter()
-        .filter(is_later)
-        .find(|it| manifest.taken_with.iter().any(|name| name == it.manifest.name()))
-    {
-        eprintln!(
-            "{name} returns from an earlier moment than {}; --before {time} restores them together.",
-            other.manifest.name()
-        );
-    }
-}
-
 /// Restores what can be restored, and then fails if anything could not.
 pub fn restore(
     options: &TargetOptions,
@@ -131,36 +93,107 @@ pub fn restore(
     output: Output,
 ) -> Result<()> {
     let repository = arguments.repository.open()?;
-    let all = repository.list()?;
-    let chosen = arguments.select(&all)?;
+    let mut all = repository.list()?;
     if arguments.dry_run {
-        return show(&chosen, output);
+        return dry_run(options, arguments, all, output);
     }
     let (client, _tunnel) = wait(tunnel::connect(options))?;
     check_version(&client)?;
+    let own_cluster = claim_own_backups(&client, &mut all)?;
+    let chosen = arguments.select(&all, &own_cluster)?;
+    let count = chosen.len();
     let restore = Restore { options, arguments, repository, all, client, progress: progress() };
     let mut restored = Vec::new();
-    for backup in &chosen {
-        match restore.one(backup) {
-            Err(error) if chosen.len() > 1 => {
-                restore.progress.above(|| eprintln!("{}: {error:#}", backup.manifest.name()))
+    for backup in chosen {
+        let result = match backup {
+            Ok(backup) if count > 1 => {
+                restore.one(&backup).context(backup.manifest.name().to_owned())
             }
-            volume => restored.push(volume?),
+            backup => backup.and_then(|backup| restore.one(&backup)),
+        };
+        match result {
+            Err(error) if count > 1 => restore.progress.above(|| eprintln!("{error:#}")),
+            result => restored.push(result?),
         }
     }
     drop(restore);
-    output
-        .show(&restored.iter().map(volume::volume_json).collect(), || volume::table(&restored))?;
-    ensure!(
-        restored.len() == chosen.len(),
-        "only {} of {} volumes were restored",
-        restored.len(),
-        chosen.len()
-    );
+    show_restored(&restored, output)?;
+    ensure!(restored.len() == count, "only {} of {count} volumes were restored", restored.len());
     Ok(())
 }
 
-fn progress() -> Progress {
+/// The cluster is asked only if the choice may depend on it.
+fn dry_run(
+    options: &TargetOptions,
+    arguments: &RestoreArguments,
+    mut all: Vec<Backup>,
+    output: Output,
+) -> Result<()> {
+    let mut own_cluster = String::new();
+    let has_several =
+        all.windows(2).any(|pair| pair[0].manifest.cluster != pair[1].manifest.cluster);
+    if has_several && arguments.choice.cluster.is_none() {
+        let connected = wait(tunnel::connect(options));
+        match connected.and_then(|(client, _tunnel)| claim_own_backups(&client, &mut all)) {
+            Ok(id) => own_cluster = id,
+            Err(error) => {
+                eprintln!("No cluster answers ({error}), so this is the choice of a new one.")
+            }
+        }
+    }
+    let choices = arguments.select(&all, &own_cluster)?;
+    let count = choices.len();
+    let mut chosen = Vec::new();
+    for choice in choices {
+        match choice {
+            Ok(backup) => chosen.push(backup),
+            Err(error) => eprintln!("{error:#}"),
+        }
+    }
+    show(&chosen, output)?;
+    ensure!(chosen.len() == count, "only {} of {count} volumes would be restored", chosen.len());
+    Ok(())
+}
+
+/// Returns the cluster's id, and gives it to the backups of its volumes that record no cluster.
+fn claim_own_backups(client: &Client, all: &mut [Backup]) -> Result<String> {
+    let cluster = wait(client.get_cluster())?;
+    let volumes = BTreeSet::from_iter(cluster.volumes.iter().map(|volume| &volume.volume_id));
+    for Backup { manifest, .. } in all {
+        if manifest.cluster.is_empty() && volumes.contains(&manifest.volume_id) {
+            manifest.cluster.clone_from(&cluster.cluster_id);
+        }
+    }
+    Ok(cluster.cluster_id)
+}
+
+fn show_restored(restored: &[Restored], output: Output) -> Result<()> {
+    let mut all = Vec::new();
+    let mut volumes = Vec::new();
+    for Restored { volume, missing } in restored {
+        let range_json = |range: &Range<u64>| json!({ "offset": range.start, "length": range.end - range.start });
+        let mut fields = volume::volume_json(volume);
+        fields["missing"] = missing.iter().map(range_json).collect();
+        all.push(fields);
+        volumes.push(volume.clone());
+        warn_about_missing(&volume.name, missing);
+    }
+    output.show(&json!(all), || volume::table(&volumes))
+}
+
+pub fn warn_about_missing(name: &str, missing: &[Range<u64>]) {
+    if missing.is_empty() {
+        return;
+    }
+    eprintln!(
+        "warning: the backup lacks these parts of {name}, so reading them fails; see `holdfast why {name}`"
+    );
+    for range in missing {
+        eprintln!("  {} at byte {}", size(range.end - range.start), range.start);
+    }
+}
+
+pub fn progress() -> Progress {
     Progress::begin("restore", Unit::Bytes, "the same command continues it")
 }
 
@@ -174,16 +207,17 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    fn one(&self, chosen: &Backup) -> Result<Volume> {
+    fn one(&self, chosen: &Backup) -> Result<Restored> {
         let (client, wanted) = (&self.client, self.arguments.adjust(chosen.manifest.clone()));
         let cluster = wait(client.get_cluster())?;
         let is_taken = |it: &Volume| {
             it.name == wanted.volume || (!it.claim.is_empty() && it.claim == wanted.claim)
         };
-        let is_exact = self.arguments.before.is_some()
-            || self.arguments.backup.iter().any(|it| chosen.has_id(it));
+        let is_exact = self.arguments.choice.before.is_some()
+            || self.arguments.choice.cluster.is_some()
+            || self.arguments.backups.iter().any(|text| chosen.has_id(text));
         // A user who names a volume expects its data to be replaced, unless only its claim is missing.
-        let is_repeated = self.arguments.backup.is_none() || self.lacks_claim(&wanted)?;
+        let is_repeated = self.arguments.backups.len() != 1 || self.lacks_claim(&wanted)?;
         let is_restored = |it: &Volume| {
             let from = |backup: &Backup| {
                 backup.has_id(&it.restored_from) && backup.manifest.name() == chosen.manifest.name()
@@ -211,7 +245,8 @@ impl Restore<'_> {
                 self.progress.above(|| {
                     eprintln!("{} was restored earlier, and is left as it is.", wanted.name())
                 });
-                return self.adopt(found, &wanted);
+                self.adopt(&found, &wanted)?;
+                return Ok(Restored { volume: found, missing: Vec::new() });
             }
             Some(_) => bail!(
                 "{} exists, and a restore never overwrites a volume; delete it, or restore it alone with another --name or --claim",
@@ -227,13 +262,13 @@ impl Restore<'_> {
             "; for the newest, delete the volume and start again"
         };
         self.progress.above(|| eprintln!("{name}: {verb} backup {id} of {time}{advice}"));
-        if let lost @ 1.. = backup.manifest.lost_offsets.len() {
-            let warning =
-                format!("{lost} blocks of 4 KiB were lost before this backup, and stay unreadable");
-            self.progress.above(|| eprintln!("{name}: {warning}; see `holdfast why {name}`"));
-        }
         let progress = |done, all| self.progress.bytes(done, all, wanted.name());
-        self.adopt(self.repository.restore(backup, client, &volume.volume_id, &progress)?, &wanted)
+        let on_damage =
+            if self.arguments.allow_damage { OnDamage::MarkLost } else { OnDamage::Fail };
+        let restored =
+            self.repository.restore(backup, client, &volume.volume_id, on_damage, &progress)?;
+        self.adopt(&restored.volume, &wanted)?;
+        Ok(restored)
     }
 
     fn create(&self, wanted: &Manifest, nodes: &[Node]) -> Result<Volume> {
@@ -304,7 +339,7 @@ impl Restore<'_> {
         Ok(kubectl.find(&["persistentvolumeclaim", "-n", namespace, "--", name])?.is_none())
     }
 
-    fn adopt(&self, volume: Volume, wanted: &Manifest) -> Result<Volume> {
+    fn adopt(&self, volume: &Volume, wanted: &Manifest) -> Result<()> {
         if let Some(kubectl) = self.options.kubernetes()?.filter(|_| !volume.claim.is_empty()) {
             wait(adopt::adopt_restored(
                 self.options,
@@ -313,13 +348,13 @@ impl Restore<'_> {
                 json!(wanted.labels),
             ))?;
         }
-        Ok(volume)
+        Ok(())
     }
 }
 
 /// The backup with which the restore of `volume` began, or else `chosen`. A newer backup of the same
 /// name does not replace it, unless that was requested exactly.
-fn to_continue<'a>(
+pub fn to_continue<'a>(
     volume: &Volume,
     all: &'a [Backup],
     chosen: &'a Backup,
@@ -337,41 +372,4 @@ fn to_continue<'a>(
         volume.name
     );
     Ok(found.ok_or_else(|| invalid("backup", reason))?)
-}
-
-#[derive(Clone, Debug, clap::Args)]
-pub struct DownloadArguments {
-    /// The id of the volume that awaits its restore.
-    #[arg(long)]
-    volume: String,
-    /// Only backups of this claim are considered, which keeps namespaces apart.
-    #[arg(long)]
-    claim: String,
-    /// The id of the backup [default: the newest].
-    #[arg(long)]
-    backup: Option<String>,
-    #[command(flatten)]
-    repository: RepositoryOptions,
-}
-
-pub fn download(
-    options: &TargetOptions,
-    arguments: &DownloadArguments,
-    output: Output,
-) -> Result<()> {
-    let DownloadArguments { volume, claim, backup: id, repository } = arguments;
-    let (client, repository) = (wait(options.connect())?.client(), repository.open()?);
-    let all = repository.list()?;
-    let chosen = match id {
-        Some(id) => all.iter().find(|it| it.has_id(id)),
-        None => newest(&all).remove(claim.as_str()),
-    };
-    let chosen = chosen
-        .filter(|it| it.manifest.claim == *claim)
-        .ok_or_else(|| not_found(id.as_ref().unwrap_or(claim)))?;
-    let backup = to_continue(&wait(client.get_volume(volume))?, &all, chosen, id.is_some())?;
-    let progress = progress();
-    let restored = repository
-        .restore(backup, &client, volume, &|done, all| progress.bytes(done, all, claim))?;
-    progress.conclude(|| volume::show(&restored, output))
 }

@@ -1,6 +1,7 @@
 //! `holdfast backup serve`, which needs no cluster.
 
-use super::repository::{RepositoryOptions, invalid, is_called, not_found, wait};
+use super::choice::{ChoiceOptions, Chooser};
+use super::repository::{RepositoryOptions, invalid, wait};
 use crate::key_files;
 use crate::output::rfc3339;
 use anyhow::{Context as _, Result};
@@ -23,6 +24,8 @@ pub struct ServeArguments {
     socket: PathBuf,
     #[command(flatten)]
     repository: RepositoryOptions,
+    #[command(flatten)]
+    choice: ChoiceOptions,
     /// File with the passphrase of an encrypted volume, or "-" for a line of standard input.
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
@@ -33,10 +36,8 @@ pub fn serve(arguments: &ServeArguments) -> Result<()> {
     let passphrase = passphrase.context("--passphrase-file")?;
     let repository = arguments.repository.open()?;
     let all = repository.list()?;
-    let backup = all
-        .iter()
-        .rfind(|backup| is_called(backup, &arguments.backup))
-        .ok_or_else(|| not_found(&arguments.backup))?;
+    let chooser = Chooser { all: &all, options: &arguments.choice, own_cluster: "" };
+    let backup = chooser.one(&arguments.backup)?;
     let disk = Disk::open(repository, backup.clone(), passphrase)?;
     let description = format!(
         "backup {} of {} from {}",

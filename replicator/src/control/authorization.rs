@@ -87,7 +87,7 @@ const FAILOVER: &[&str] = &["FenceVolume", "RecordFailover", "RemoveNode"];
 /// All calls of a backup's data mover.
 const MOVER: &[&str] = &["DescribeSnapshot", "ListRanges", "ReadSnapshot"];
 /// All calls of a restore's data mover. See also [`Caller::may_restore`].
-const RESTORER: &[&str] = &["GetNode", "GetVolume", "RestoreVolume"];
+const RESTORER: &[&str] = &["GetVolume", "RestoreVolume"];
 
 /// Whether `caller` may make the call at `path`, like `/holdfast.control.v1.Control/GetVolume`.
 fn may(caller: Caller, path: &str) -> bool {
@@ -198,12 +198,12 @@ mod tests {
         for (wanted, service, calls) in [
             ("x-------", "Peer", "Raft Propose Heartbeat AwaitBarrier ClaimIdentity"),
             ("x-------", "Peer", "TakeSnapshot FinishRevert RebuildOffline YieldVolume"),
-            ("xxxxx---", "Control", "GetCluster GetCapacity GetStatistics WatchEvents"),
+            ("xxxxx---", "Control", "GetCluster GetNode GetCapacity GetStatistics WatchEvents"),
             ("xxxxx---", "Control", "ListVolumes GetAttachment GetSnapshot ListSnapshots"),
             ("xxx-----", "Control", "CreateVolume DeleteVolume ModifyVolume ExpandVolume"),
             ("xxx-----", "Control", "RevertVolume CreateSnapshot DeleteSnapshot"),
             ("xxx-----", "Snapshots", "CreateGroupSnapshot DeleteGroupSnapshot"),
-            ("xxxxx--x", "Control", "GetNode GetVolume"),
+            ("xxxxx--x", "Control", "GetVolume"),
             ("xxx---x-", "Snapshots", "ListRanges"),
             ("xx----x-", "Transfer", "DescribeSnapshot ReadSnapshot"),
             ("xx-----x", "Transfer", "RestoreVolume"),

@@ -18,7 +18,6 @@ use std::path::PathBuf;
 struct Listed {
     id: String,
     volume: String,
-    unix_ms: u64,
 }
 
 /// The name in the model of a backup of `volume` whose id is not known.
@@ -26,13 +25,12 @@ fn unknown_id(volume: &str) -> String {
     format!("the interrupted backup of {volume}")
 }
 
-/// The backups that `prune --keep-last COUNT` may delete. The newest are those with the latest
-/// dates, even if a wrong clock has given them these.
-fn prunable(mut backups: Vec<Listed>, count: usize) -> Vec<String> {
-    backups.sort_by_key(|backup| std::cmp::Reverse(backup.unix_ms));
+/// The backups that `prune --keep-last COUNT` may delete. `backups` are in the order in which they
+/// were created, whatever dates a wrong clock has given them.
+fn prunable(backups: Vec<Listed>, count: usize) -> Vec<String> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut prunable = Vec::new();
-    for backup in backups {
+    for backup in backups.into_iter().rev() {
         let newer = seen.entry(backup.volume).or_default();
         if *newer >= count {
             prunable.push(backup.id);
@@ -48,8 +46,8 @@ pub(super) struct Backups {
     key_file: PathBuf,
     /// By id.
     model: Objects,
-    /// The date of each backup that has existed, by id.
-    dates: BTreeMap<String, u64>,
+    /// The id of each backup that has existed, in the order in which they were created.
+    history: Vec<String>,
     /// Whether a command may have written to the target since the last check.
     changed: bool,
 }
@@ -61,7 +59,7 @@ impl Backups {
         fs::create_dir(&target)?;
         fs::write(&key_file, "the key of a soak test")?;
         let model = Objects::default();
-        Ok(Self { cluster, target, key_file, model, dates: BTreeMap::new(), changed: false })
+        Ok(Self { cluster, target, key_file, model, history: Vec::new(), changed: false })
     }
 
     pub(super) fn model(&self) -> &Objects {
@@ -105,7 +103,7 @@ impl Backups {
         let object = self.model.get(&name).with_context(|| format!("{backup:?}"))?.clone();
         self.model.remove(&name);
         self.model.propose(&backup.id, object);
-        self.dates.insert(backup.id.clone(), backup.unix_ms);
+        self.history.push(backup.id.clone());
         Ok(())
     }
 
@@ -113,9 +111,9 @@ impl Backups {
     pub(super) async fn prune(&mut self, count: usize) -> Result<()> {
         let mut backups = Vec::new();
         for (id, object) in self.model.certain() {
-            let unix_ms = self.dates[id];
-            backups.push(Listed { id: id.clone(), volume: object.volume.clone(), unix_ms });
+            backups.push(Listed { id: id.clone(), volume: object.volume.clone() });
         }
+        backups.sort_by_key(|backup| self.history.iter().position(|id| *id == backup.id));
         let arguments = ["prune", "--yes", "--keep-last", &count.to_string()];
         self.remove(&arguments, &prunable(backups, count)).await
     }
@@ -152,7 +150,7 @@ impl Backups {
     /// Compares the target with the model by restoring every backup, unless it has not changed.
     pub(super) async fn check(&mut self) -> Result<()> {
         // The first backup creates the repository, unless it is interrupted early.
-        let is_blank = self.dates.is_empty() && !self.target.join("config").exists();
+        let is_blank = self.history.is_empty() && !self.target.join("config").exists();
         if is_blank {
             return Ok(self.model.check_listing(&BTreeSet::new())?);
         }
@@ -161,7 +159,7 @@ impl Backups {
         }
         let mut listed = BTreeSet::new();
         for backup in self.listing(&["list"]).await? {
-            if !self.dates.contains_key(&backup.id) {
+            if !self.history.contains(&backup.id) {
                 self.identify(&backup)?;
             }
             listed.insert(backup.id);
@@ -210,10 +208,8 @@ mod tests {
     #[test]
     fn pruning_may_delete_only_the_older_backups_of_each_volume() {
         let mut backups = Vec::new();
-        for (id, volume, unix_ms) in
-            [("a2", "a", 2), ("b1", "b", 1), ("a3", "a", 3), ("a1", "a", 1)]
-        {
-            backups.push(Listed { id: id.into(), volume: volume.into(), unix_ms });
+        for (id, volume) in [("a1", "a"), ("a2", "a"), ("b1", "b"), ("a3", "a")] {
+            backups.push(Listed { id: id.into(), volume: volume.into() });
         }
         assert_eq!(prunable(backups.clone(), 1), ["a2", "a1"]);
         assert_eq!(prunable(backups, 2), ["a1"]);

@@ -91,7 +91,10 @@ impl Retention {
     }
 
     /// The groups that have expired for all their volumes. Each volume's items are given oldest first.
-    pub fn expired_groups<G: Ord>(self, volumes: impl Iterator<Item = Vec<Dated<G>>>) -> BTreeSet<G> {
+    pub fn expired_groups<G: Ord>(
+        self,
+        volumes: impl Iterator<Item = Vec<Dated<G>>>,
+    ) -> BTreeSet<G> {
         let mut expired = BTreeSet::new();
         let mut kept = BTreeSet::new();
         for items in volumes {
@@ -133,8 +136,11 @@ mod tests {
 
     /// Each is its own group, which is named by its day.
     fn taken_on(days: &[u64]) -> Vec<Dated<u64>> {
-        let dated =
-            |day: &u64| Dated { group: *day, unix_ms: day * 86_400_000, is_in_future: *day > TODAY };
+        let dated = |day: &u64| Dated {
+            group: *day,
+            unix_ms: day * 86_400_000,
+            is_in_future: *day > TODAY,
+        };
         days.iter().map(dated).collect()
     }
 

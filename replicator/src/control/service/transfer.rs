@@ -118,7 +118,8 @@ impl Transfer for ControlService {
         &self,
         request: Request<RecordBackupRequest>,
     ) -> Answer<RecordBackupResponse> {
-        let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms, sequence } = request.into_inner();
+        let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms, sequence } =
+            request.into_inner();
         let command = Command::RecordBackup {
             volume: validate::volume_id(&volume_id)?,
             last_unix_ms,

@@ -4,6 +4,7 @@ use super::support::{MIB, S3, Site};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, RestoreBegin};
 use client::credentials::{Credentials, Registrar, Subject, enrolment};
+use serde_json::json;
 use std::os::unix::process::ExitStatusExt as _;
 
 const WITHOUT_HOLDFAST: &str = "Restore without Holdfast";
@@ -76,12 +77,29 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
     site.sh("rmdir target; mv unmounted target");
 
     let id = site.backup("list")[0]["id"].as_str().unwrap().to_owned();
-    site.sh("dd if=/dev/zero of=$(ls -S target/data/*/* | sed -n 1p) bs=1M count=3 conv=notrunc");
+    site.sh(
+        "printf damage | dd of=$(ls -S target/data/*/* | sed -n 1p) bs=1 seek=1500000 conv=notrunc",
+    );
     site.refused("holdfast backup check", &id);
-    site.refused("holdfast backup restore db --name copy", "damaged");
-    site.refused("holdfast backup check --repair", "was damaged");
+    site.refused("holdfast backup restore db --name copy", "--allow-damage");
+    let missing = site.backup("restore db --name copy --allow-damage").remove(0)["missing"].take();
+    assert_eq!(missing, json!([{ "offset": missing[0]["offset"], "length": MIB }]));
+    site.refused("holdfast volume export copy -o copy.img", "");
+    site.refused("holdfast backup check --repair", &id);
+
+    // Both ways return everything but that MiB.
+    let lost_mib = missing[0]["offset"].as_u64().unwrap() / MIB;
+    site.sh(&format!(
+        "cp $DB expected.img; dd if=/dev/zero of=expected.img bs=1M seek={lost_mib} count=1 conv=notrunc
+         holdfast volume accept-loss copy; holdfast volume export copy -o - | cmp - expected.img
+         holdfast volume delete copy; rm db.img; truncate -s 32M db.img"
+    ));
+    site.documented("Verification and damage", 0);
+    site.sh("cmp db.img expected.img");
+
     site.backup("create db");
-    assert_eq!(site.restored("db"), site.checksum("db"));
+    assert_eq!(site.restored(&id), site.checksum("db"), "the new backup has healed the old one");
+    site.sh("restic check --read-data");
 
     site.sh("holdfast backup prune --keep-last 1 --yes; restic tag --add checked; holdfast backup check --repair");
     assert_eq!(site.backup("list db").len(), 1);
@@ -125,6 +143,24 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     let pool = other.local_client(1).unwrap().get_statistics().await.unwrap().pools.remove(0);
     assert_eq!(pool.replicas.iter().map(|it| it.allocated_bytes).max(), Some(3 * MIB));
 
+    // The first cluster cannot know whether the second was a test, or has taken its place.
+    site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
+    site.refused("holdfast backup restore secret --dry-run", "--cluster");
+    let own = site.backup("create secret").remove(0);
+    site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
+    assert_eq!(site.backup("restore secret --dry-run")[0]["id"], own["id"]);
+    site.refused("holdfast backup prune --keep-last 1 --yes", "--cluster");
+    // The older backup of this cluster stays with its group.
+    assert_eq!(
+        site.backup(&format!("prune --keep-last 1 --yes --cluster {}", own["cluster"])).len(),
+        0
+    );
+    for target in ["target", "unused"] {
+        let status =
+            site.sh(&format!("holdfast backup download --claim a/b --target {target} || echo $?"));
+        assert_eq!(status, client::backup::EXIT_NO_BACKUP.to_string());
+    }
+
     site.sh(&lab::runbook::block(WITHOUT_HOLDFAST, 0)
         .unwrap()
         .replace("/mnt/backups", "target")
@@ -151,6 +187,10 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
         second.iter().find(|it| it["volume"] == "wal").unwrap()["id"]
     ));
     assert!(warnings().contains("together with wal"));
+    site.backup("create db");
+    let chosen = site.backup("restore db wal --dry-run");
+    assert_eq!([&chosen[0]["sequence"], &chosen[1]["sequence"]], [&first[0]["sequence"]; 2]);
+    site.backup(&format!("delete {} --yes", site.backup("list db")[2]["id"]));
     assert_eq!(site.backup("prune --keep-last 1 --yes").len(), 0);
     let chosen = site.backup("restore --all --dry-run");
     assert_eq!(Vec::from_iter(chosen.iter().map(|it| &it["unix_ms"])), [&first[0]["unix_ms"]; 2]);

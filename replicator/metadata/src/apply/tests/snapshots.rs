@@ -3,7 +3,8 @@
 use super::scenario::{replica, snapshot};
 use super::{Scenario, check};
 use crate::{
-    Attachment, EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode,
+    Attachment, ClusterVersion, Command, EventKind, Lifecycle, ReplicaState, SnapshotState, Source,
+    decode, encode,
 };
 use types::VolumeId;
 use uuid::Uuid;
@@ -31,6 +32,30 @@ fn after(mut scenario: Scenario, steps: &[&str]) -> Scenario {
 
 fn other() -> VolumeId {
     VolumeId(Uuid::from_u128(5))
+}
+
+#[test]
+fn sequence_numbers_order_snapshots_and_backups_from_version_3() {
+    let mut scenario = taken();
+    scenario.state.version = ClusterVersion::INTEGRITY;
+    let mut scenario = after(scenario, &["snap y", "taken y ab", "snap z", "taken z ab"]);
+    let sequences = ["x", "y", "z"].map(|name| scenario.state.snapshots[&snapshot(name)].sequence);
+    assert_eq!(sequences, [None, Some(1), Some(2)]);
+
+    let volume = scenario.volume().volume;
+    for (sequence, last_unix_ms, expected) in [
+        (None, 900, 900),
+        (None, 800, 900),
+        (Some(7), 100, 100),
+        (Some(6), 500, 100),
+        (None, 0, 100),
+    ] {
+        let record = Command::RecordBackup { volume, last_unix_ms, due_unix_ms: None, sequence };
+        scenario.apply(&record).unwrap();
+        assert_eq!(scenario.volume().backups.unwrap().last_unix_ms, expected);
+    }
+    scenario.must("snap w");
+    assert_eq!(scenario.state.snapshots[&snapshot("w")].sequence, Some(8));
 }
 
 #[test]

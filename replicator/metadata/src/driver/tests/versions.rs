@@ -44,8 +44,12 @@ fn version_rises_only_when_all_members_support_it() {
     assert!(matches!(outcome(cluster, FINALIZE), Err(Refused::VersionUnsupported { .. })));
 
     install(cluster, 3, NEW);
-    let newer =
-        Command::RecordBackup { volume: Default::default(), last_unix_ms: 1, due_unix_ms: None, sequence: None };
+    let newer = Command::RecordBackup {
+        volume: Default::default(),
+        last_unix_ms: 1,
+        due_unix_ms: None,
+        sequence: None,
+    };
     assert!(matches!(outcome(cluster, newer.clone()), Err(Refused::NotFinalized { .. })));
     outcome(cluster, FINALIZE).unwrap();
     assert!(matches!(outcome(cluster, newer), Err(Refused::NoVolume { .. })));

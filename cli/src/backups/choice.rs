@@ -1,0 +1,126 @@
+//! Finds the backups that a user means by ids and names, and says where that is not the newest.
+
+use super::repository::{invalid, is_called, not_found};
+use anyhow::Result;
+use backup::{Backup, Choice, Selection, choose};
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug, Default, clap::Args)]
+pub struct ChoiceOptions {
+    /// Ignore the backups after this time, such as 2026-12-24T18:00:00Z, and those with a wrong date.
+    #[arg(long, value_name = "TIME")]
+    pub before: Option<jiff::Timestamp>,
+    /// Consider only the backups of this cluster, as `backup list` shows it [default: this cluster's, or
+    /// else its predecessor's].
+    #[arg(long, value_name = "ID")]
+    pub cluster: Option<String>,
+}
+
+/// The backups in a target, as one cluster sees them.
+pub struct Chooser<'a> {
+    pub all: &'a [Backup],
+    pub options: &'a ChoiceOptions,
+    /// Empty if unknown.
+    pub own_cluster: &'a str,
+}
+
+impl Chooser<'_> {
+    fn selection(&self) -> Selection<'_> {
+        Selection {
+            own_cluster: self.own_cluster,
+            cluster: self.options.cluster.as_deref(),
+            before_unix_ms: self.options.before.map(|time| time.as_millisecond().max(0) as u64),
+        }
+    }
+
+    /// The backup with the id `text`, or the one to restore for the claim or volume `text`.
+    pub fn one(&self, text: &str) -> Result<Backup> {
+        if let Some(backup) = self.all.iter().find(|backup| backup.has_id(text)) {
+            return Ok(backup.clone());
+        }
+        let last = self.all.iter().rfind(|backup| is_called(backup, text));
+        let name = last.ok_or_else(|| not_found(text))?.manifest.name();
+        // `text` may name only one of the volumes that a claim has had.
+        let mut candidates = self.all.to_vec();
+        candidates.retain(|backup| backup.manifest.name() != name || is_called(backup, text));
+        let choice = choose(&candidates, self.selection()).remove(name);
+        Ok(self.announce(choice.ok_or_else(|| self.excluded(text))??))
+    }
+
+    /// The backup of each name whose claim starts with `prefix`, or why there is no choice.
+    pub fn each(&self, prefix: &str) -> Result<Vec<Result<Backup>>> {
+        let has_prefix = |backup: &Backup| backup.manifest.claim.starts_with(prefix);
+        let mut choices = choose(self.all, self.selection());
+        let mut chosen = Vec::new();
+        // A volume that has had several claims returns with its last.
+        let mut last_names = BTreeMap::new();
+        for backup in self.all.iter().filter(|backup| has_prefix(backup)) {
+            let is_chosen = |choice: &Choice<'_>| choice.backup.id() == backup.id();
+            if choices
+                .get(backup.manifest.name())
+                .is_some_and(|choice| choice.as_ref().map_or(true, is_chosen))
+            {
+                last_names.insert(&backup.manifest.volume, backup.manifest.name());
+            }
+        }
+        for name in last_names.into_values() {
+            match choices.remove(name) {
+                Some(Ok(choice)) => chosen.push(Ok(self.announce(choice))),
+                Some(Err(error)) => chosen.push(Err(error.into())),
+                None => {}
+            }
+        }
+        if chosen.is_empty() {
+            let text = format!("{prefix}*");
+            let error = if self.all.iter().any(has_prefix) {
+                self.excluded(&text)
+            } else {
+                not_found(&text)
+            };
+            return Err(error.into());
+        }
+        Ok(chosen)
+    }
+
+    fn excluded(&self, text: &str) -> backup::Error {
+        let advice = "see `holdfast backup list`";
+        match (self.options.before, &self.options.cluster) {
+            (Some(time), _) => {
+                invalid("--before", format!("{text:?} has no backup up to {time}; {advice}"))
+            }
+            (None, Some(cluster)) => {
+                invalid("cluster", format!("{text:?} has no backup of {cluster:?}; {advice}"))
+            }
+            (None, None) => not_found(text),
+        }
+    }
+
+    /// Says on stderr what a user may not expect of a choice.
+    fn announce(&self, Choice { backup, passed_over }: Choice<'_>) -> Backup {
+        let manifest = &backup.manifest;
+        let name = manifest.name();
+        if let Some(newest) = passed_over {
+            eprintln!(
+                "{name} returns from backup {}, which was taken together with {}. To restore the newer {} alone, give its id.",
+                backup.describe(),
+                Vec::from_iter(manifest.taken_with.iter().filter(|other| *other != name).cloned())
+                    .join(", "),
+                newest.describe()
+            );
+        }
+        for member in &manifest.taken_with {
+            if self.all.iter().all(|other| other.manifest.name() != member) {
+                eprintln!("{name} was taken together with {member}, which has no backup.");
+            }
+        }
+        let last = self.all.iter().rfind(|other| other.manifest.name() == name);
+        if let Some(other) = last.filter(|last| last.manifest.cluster != manifest.cluster) {
+            eprintln!(
+                "{name} returns from cluster {}, although cluster {} has a later backup.",
+                backup.cluster_label(),
+                other.cluster_label()
+            );
+        }
+        backup.clone()
+    }
+}

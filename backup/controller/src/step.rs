@@ -7,7 +7,7 @@ use crate::mover::{Movers, State, Task};
 use crate::schedule::Schedule;
 use crate::status::{Step, Work};
 use crate::target;
-use client::api::GroupSnapshot;
+use client::api::{ClusterView, GroupSnapshot};
 use client::credentials::Subject;
 use core::time::Duration;
 use health::kubernetes::text;
@@ -172,7 +172,7 @@ impl Worker<'_> {
                 let unix_ms = result["verified_unix_ms"].as_i64().filter(|unix_ms| *unix_ms > 0);
                 let time = unix_ms.and_then(|unix_ms| Timestamp::from_second(unix_ms / 1000).ok());
                 target::record_verification(self.api, self.target, time).await?;
-                Ok(DONE)
+                Ok(Outcome::Done { warning: damage_warning(&result) })
             }
         }
     }
@@ -180,15 +180,21 @@ impl Worker<'_> {
     async fn prune(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
         let task = self.task("prune", None);
         match movers.state(&task).await? {
-            State::Absent => self.start_maintenance(movers, &task, self.prune_arguments()).await,
+            State::Absent => {
+                let cluster = self.api.cluster.view_cluster(ClusterView::NeedsAttention).await?;
+                let arguments = self.prune_arguments(&cluster.cluster_id);
+                self.start_maintenance(movers, &task, arguments).await
+            }
             State::Running => Ok(STARTED),
             State::Succeeded => Ok(DONE),
         }
     }
 
-    fn prune_arguments(&self) -> Vec<String> {
+    /// Another cluster may have a schedule of the same name.
+    fn prune_arguments(&self, cluster_id: &str) -> Vec<String> {
         let schedule = format!("--schedule={}", self.schedule.name());
         let mut arguments = vec!["prune".into(), "--yes".into(), schedule];
+        arguments.push(format!("--cluster={cluster_id}"));
         let retention = self.schedule.retention();
         if let Some(count) = retention.count {
             arguments.push(format!("--keep-last={count}"));
@@ -213,4 +219,12 @@ impl Worker<'_> {
         movers.start(task, arguments).await?;
         Ok(STARTED)
     }
+}
+
+/// From the output of `holdfast backup verify`.
+fn damage_warning(result: &Value) -> Option<String> {
+    let count = result["damaged_backups"].as_u64().filter(|count| *count > 0)?;
+    Some(format!(
+        "{count} backups are damaged in the target. The next ones store again what the volumes still have; see `holdfast backup list`"
+    ))
 }

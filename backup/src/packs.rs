@@ -112,6 +112,7 @@ impl Repository {
         self.target.delete_old(INIT_LOCKS)?;
         // `rustic_core` overlooks unindexed packs unless it has to rewrite the index anyway.
         self.discard_damaged(&backend)?;
+        self.refuse_damaged_backups(&backend)?;
         backend.update_catalog(&[], &[])?;
         let rustic = self.rustic(&self.sparing_interrupted(&backend)?)?;
         let before = stored()?;

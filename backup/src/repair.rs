@@ -2,7 +2,7 @@
 
 use crate::backend::{Backend, Listing};
 use crate::damage::{self, Packs};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::files::Files;
 use crate::layout::object_path;
 use crate::packer::Packer;
@@ -75,5 +75,24 @@ impl Repository {
         self.reindex(backend, inventory.indexed)?;
         // That has also dropped the packs that an interrupted prune had marked.
         self.adopt_packs(backend).map(drop)
+    }
+
+    /// `rustic_core` cannot prune while a backup lacks data, and would not say which one does.
+    pub(crate) fn refuse_damaged_backups(&self, backend: &Backend) -> Result<()> {
+        if damage::known(&self.target)?.is_empty() {
+            return Ok(());
+        }
+        let (mut backups, _) = self.backups(backend)?;
+        self.files(backend)?.mark_damaged(&mut backups)?;
+        let damaged = backups.iter().filter(|backup| backup.damaged);
+        let ids = Vec::from_iter(damaged.map(|backup| backup.id()));
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let reason = format!(
+            "no space can be freed while {} lack data; back up their volumes again, and delete those that stay damaged",
+            ids.join(", ")
+        );
+        Err(Error::invalid("backups", reason))
     }
 }

@@ -181,7 +181,7 @@ impl Worker<'_> {
         let task = self.task("prune", None);
         match movers.state(&task).await? {
             State::Absent => {
-                let cluster = self.api.cluster.view_cluster(ClusterView::NeedsAttention).await?;
+                let cluster = self.api.cluster.view_cluster(ClusterView::Members).await?;
                 let arguments = self.prune_arguments(&cluster.cluster_id);
                 self.start_maintenance(movers, &task, arguments).await
             }

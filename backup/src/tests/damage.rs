@@ -74,6 +74,8 @@ fn a_repair_keeps_every_intact_chunk() {
     fixture.problems(Depth::Repair);
     assert_eq!(fixture.contents(), ["a#c#e"]);
     assert_eq!(fixture.damaged(), [true]);
+    let refusal = fixture.repository.prune().unwrap_err().to_string();
+    assert!(refusal.contains(&fixture.repository.list().unwrap()[0].id()), "{refusal}");
 }
 
 #[test]

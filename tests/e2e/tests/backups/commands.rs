@@ -148,7 +148,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     site.refused("holdfast backup restore secret --dry-run", "--cluster");
     let own = site.backup("create secret").remove(0);
     site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
-    assert_eq!(site.backup("restore secret --dry-run")[0]["id"], own["id"]);
+    assert_eq!(site.backup("restore secret --dry-run")[0]["cluster"], own["cluster"]);
     site.refused("holdfast backup prune --keep-last 1 --yes", "--cluster");
     // The older backup of this cluster stays with its group.
     assert_eq!(

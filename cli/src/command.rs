@@ -76,7 +76,8 @@ enum Command {
     Snapshot(snapshot::SnapshotCommand),
     /// Create, list, restore, check and delete backups in S3 or a directory.
     ///
-    /// The data pass through this machine. A target is a restic repository, so restic can restore it too.
+    /// With --key-file, the data pass through this machine. Without it, the cluster does the work with one
+    /// of its BackupTargets. A target is a restic repository, so restic can restore it too.
     #[command(subcommand)]
     Backup(crate::backups::BackupCommand),
     /// Show the space that volumes and snapshots use and share.

@@ -20,6 +20,7 @@ mod observation;
 mod observer;
 mod paths;
 mod resolver;
+pub mod restores;
 pub mod space;
 pub mod startup;
 mod table;

@@ -27,6 +27,7 @@ const CLAIMS: &[Cause] = &[
     NO_CLAIM,
     NO_CLASS,
     NO_CONSUMER,
+    AWAITS_RESTORE,
     NO_PROVISIONER,
     Cause::new(
         "a mount option is rejected",
@@ -477,6 +478,12 @@ pub const NO_CONSUMER: Cause = Cause::new(
     "Its StorageClass has `volumeBindingMode: WaitForFirstConsumer`, so the volume is created \
      only when a pod that uses it is scheduled.",
     "Start a pod that uses the claim.",
+);
+pub const AWAITS_RESTORE: Cause = Cause::new(
+    "a claim with a BackupSource stays `Pending`",
+    "It is being restored, or its target has not said yet whether it has a backup.",
+    "Wait, or fix what the message names; the restore then continues by itself. Do not remove the \
+     claim's `dataSourceRef`, or it starts empty although it may have a backup.",
 );
 pub const NO_PROVISIONER: Cause = Cause::new(
     "a claim stays `Pending` without a warning",

@@ -480,6 +480,8 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
     let unknown_replica =
         volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
     match volume.state() {
+        // The controller continues such a restore by itself, and a stalled job reports if it cannot.
+        VolumeState::Populating if crate::restores::is_temporary_claim(&volume.claim) => None,
         VolumeState::Populating if volume.importing && volume.engine_instance.is_empty() => {
             Some(Condition::ImportInterrupted)
         }

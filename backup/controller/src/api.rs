@@ -7,7 +7,9 @@ use health::kubernetes::text;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use k8s::{EventSpec, EventTarget};
-use kube::api::{DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams};
+use kube::api::{
+    DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams, Preconditions,
+};
 use kube::core::Request;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -154,12 +156,12 @@ impl Api {
             .map(drop)
     }
 
+    /// Fails with status 409 if another object has taken its name.
     pub async fn delete(&self, path: &str, object: &Value) -> Result<()> {
-        unless(
-            404,
-            self.send(Request::new(path).delete(name(object), &DeleteParams::background())).await,
-        )
-        .map(drop)
+        let uid = Some(text(object, "/metadata/uid").to_owned());
+        let parameters =
+            DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
+        unless(404, self.send(Request::new(path).delete(name(object), &parameters)).await).map(drop)
     }
 
     /// The BackupTarget that `object` names, once the cluster can use it.

@@ -4,8 +4,8 @@ use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
 use crate::schedule::Schedule;
 use crate::status::Group;
 use crate::target;
-use client::backup::RESTORE_ANNOTATION;
-use health::kubernetes::{claims, items, text};
+use health::kubernetes::{claims, full_name, items, text};
+use health::restores::is_temporary_claim;
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::core::Selector;
@@ -38,10 +38,7 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     };
     let namespaces = items(&schedule.object, "/spec/namespaces");
     claims.retain(|it| namespaces.is_empty() || namespaces.contains(&it["metadata"]["namespace"]));
-    claims.retain(|it| {
-        it["status"]["phase"] == "Bound"
-            && it["metadata"]["annotations"][RESTORE_ANNOTATION].is_null()
-    });
+    claims.retain(|it| it["status"]["phase"] == "Bound" && !is_temporary_claim(&full_name(it)));
     if schedule.takes_backups() {
         let targets = target::list(api).await?;
         let own = text(&schedule.object, "/spec/target");

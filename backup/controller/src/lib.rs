@@ -1,4 +1,4 @@
-//! Runs the schedules of snapshots and backups, tests the targets, and fills the claims whose source is a backup.
+//! Runs the schedules of snapshots and backups, tests and lists the targets, and restores claims.
 //!
 //! It never sees volume data or a target's key: a Job runs the data mover, with a certificate for that
 //! one purpose. All controllers run this loop without electing a leader. Every step is idempotent
@@ -9,13 +9,17 @@ mod api;
 mod claims;
 mod decide;
 mod full_pools;
+mod listing;
+mod lookup;
 mod mover;
 mod populate;
+mod restore;
 mod run;
 mod schedule;
 mod status;
 mod step;
 mod target;
+mod temporary;
 mod timetable;
 mod upkeep;
 mod watch;
@@ -119,6 +123,12 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
         results.push(
             populate::claims_of(api, &mut movers, &source, &mut failures).await.map(|()| false),
         );
+    }
+    let mut requests = restore::advance_all(api, &mut movers, &mut failures).await;
+    requests.extend(listing::advance_all(api, &mut movers, now).await);
+    for is_unfinished in requests {
+        has_running_steps |= matches!(is_unfinished, Ok(true));
+        results.push(is_unfinished.map(|_| false));
     }
     report(api, failures).await;
     let errors =

@@ -2,7 +2,7 @@
 
 use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, namespace, owned_by, revision, within};
 use crate::claims::created;
-use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES};
+use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
 use core::fmt::Display;
@@ -40,6 +40,7 @@ pub struct Task<'a> {
     subject: Option<Subject>,
     deadline_seconds: u64,
     retries: u32,
+    kept_seconds: u32,
 }
 
 impl<'a> Task<'a> {
@@ -52,12 +53,18 @@ impl<'a> Task<'a> {
             subject,
             deadline_seconds: DEADLINE_SECONDS,
             retries: RETRIES,
+            kept_seconds: KEPT_SECONDS,
         }
     }
 
     /// Makes one short attempt, so that a failure is known soon.
     pub fn briefly(self) -> Self {
         Self { deadline_seconds: BRIEF_DEADLINE_SECONDS, retries: 0, ..self }
+    }
+
+    /// Has the finished Job deleted after `seconds`, so that it runs again if it is still wanted.
+    pub fn repeated_after(self, seconds: u32) -> Self {
+        Self { kept_seconds: seconds, ..self }
     }
 
     /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
@@ -303,9 +310,9 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         "spec": {
             "backoffLimit": task.retries,
             "activeDeadlineSeconds": task.deadline_seconds,
-            "ttlSecondsAfterFinished": KEPT_SECONDS,
+            "ttlSecondsAfterFinished": task.kept_seconds,
             "podFailurePolicy": { "rules": [
-                { "action": "FailJob", "onExitCodes": { "operator": "In", "values": [EXIT_INVALID, EXIT_MISSED_CHANGES] } },
+                { "action": "FailJob", "onExitCodes": { "operator": "In", "values": [EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP] } },
                 { "action": "Ignore", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
             ] },
             "template": pod,

@@ -1,30 +1,29 @@
-//! Fills the claims whose `dataSourceRef` is a BackupSource.
+//! Fills the claims whose `dataSourceRef` is a BackupSource, or starts them empty.
 //!
 //! csi-provisioner ignores such a claim. So, as with other volume populators, a temporary claim with the
-//! same spec gets the volume, and its PersistentVolume is handed over when the restore is complete.
-//! The temporary claim is deleted with the real one.
+//! same spec gets the volume, and its PersistentVolume is handed over when it is complete. No volume
+//! exists until the target has said whether it has a backup.
 
-use crate::api::{Api, Error, Result, VOLUMES, name, namespace, owned_by, revision, within};
-use crate::mover::{Movers, State, Task};
+use crate::api::{Api, Error, Result, name, namespace, owned_by};
+use crate::lookup::{Lookup, Selection, look_up};
+use crate::mover::Movers;
+use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use client::api::job_report;
-use client::backup::RESTORE_ANNOTATION;
-use client::credentials::Subject;
 use health::kubernetes::{full_name, text};
-use k8s::{EventSpec, EventTarget};
+use health::restores::PROGRESS_ANNOTATION;
 use serde_json::{Value, json};
 
-const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Shows the progress or the error on the claim.
-const PROGRESS: &str = "holdfast.dev/restore";
+/// Begins the message of a claim that cannot get further.
+const BLOCKED: &str = "cannot restore yet: ";
 
-/// Advances the restores from `source`, and adds those that fail to `failures`.
+/// Advances the restores from `source`, and adds those that fail with a volume to `failures`.
 pub async fn claims_of(
     api: &Api,
     movers: &mut Movers<'_>,
     source: &Value,
     failures: &mut Vec<(job_report::Subject, String)>,
 ) -> Result<()> {
-    let path = within(namespace(source), "persistentvolumeclaims");
+    let path = claims_in(namespace(source));
     let reference =
         json!({ "apiGroup": "holdfast.dev", "kind": "BackupSource", "name": name(source) });
     let claims = api.list(&path, "").await?;
@@ -34,23 +33,38 @@ pub async fn claims_of(
         {
             continue;
         }
-        let temporary = claims.iter().find(|it| name(it) == temporary_name(claim));
+        let temporary_name = temporary::name_for(claim);
+        let temporary = claims.iter().find(|other| name(other) == temporary_name);
         let restore = Restore { api, path: &path, source, claim };
         match restore.advance(movers, temporary).await {
-            Ok(None) => {}
-            Ok(Some(progress)) => restore.show(progress, false).await?,
             Err(error) if error.is_lasting() => {
-                failures.push((job_report::Subject::Claim(full_name(claim)), error.to_string()));
-                restore.show(error.to_string(), true).await?;
+                // Without a volume, the claim is pending like any other, and the cluster is healthy.
+                if temporary.is_some() {
+                    let subject = job_report::Subject::Claim(full_name(claim));
+                    failures.push((subject, error.to_string()));
+                }
+                restore.show(Notice::Failed, format!("{BLOCKED}{error}")).await?;
             }
-            Err(error) => return Err(error),
+            result => result?,
         }
     }
     Ok(())
 }
 
-fn temporary_name(claim: &Value) -> String {
-    format!("restore-{}", text(claim, "/metadata/uid"))
+/// Whether a claim without a backup may start empty. A source that names other data than the claim's
+/// own newest backup asks for those data, and may have a typing error.
+fn may_start_empty(source: &Value, claim: &Value) -> bool {
+    let spec = &source["spec"];
+    let is_own = spec["claim"].is_null() || spec["claim"] == claim["metadata"]["name"];
+    is_own && spec["backup"].is_null() && spec["cluster"].is_null()
+}
+
+/// The kinds of Events on a claim.
+#[derive(Clone, Copy)]
+enum Notice {
+    Progress,
+    StartedEmpty,
+    Failed,
 }
 
 struct Restore<'a> {
@@ -61,151 +75,123 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// Returns the progress, if there is any to show.
-    async fn advance(
-        &self,
-        movers: &mut Movers<'_>,
-        temporary: Option<&Value>,
-    ) -> Result<Option<String>> {
+    async fn advance(&self, movers: &mut Movers<'_>, temporary: Option<&Value>) -> Result<()> {
         let Self { api, path, claim, .. } = *self;
-        let has_node = |it: &Value| it["metadata"]["annotations"][SELECTED_NODE].is_string();
-        match (claim["spec"]["volumeName"].is_string(), temporary) {
-            (true, None) => {}
-            (true, Some(temporary)) => api.delete(path, temporary).await?,
-            (false, None) => return self.provision().await,
-            (false, Some(temporary)) if temporary["spec"]["volumeName"].is_string() => {
-                return self.fill(movers, temporary).await;
+        let is_bound = claim["spec"]["volumeName"].is_string();
+        match temporary {
+            None if is_bound => Ok(()),
+            None => self.provision(movers).await,
+            Some(temporary) if is_bound => api.delete(path, temporary).await,
+            Some(temporary) if temporary["spec"]["volumeName"].is_string() => {
+                self.fill(movers, temporary).await
             }
             // csi-provisioner asks the scheduler for another node.
-            (false, Some(temporary)) if has_node(claim) && !has_node(temporary) => {
+            Some(temporary) if has_node(claim) && !has_node(temporary) => {
                 api.delete(path, temporary).await?;
-                api.patch(
-                    path,
-                    claim,
-                    json!({ "metadata": { "annotations": { SELECTED_NODE: null } } }),
-                )
-                .await?;
+                let patch = json!({ "metadata": { "annotations": { SELECTED_NODE: null } } });
+                api.patch(path, claim, patch).await
             }
-            (false, Some(_)) => {}
+            Some(_) => Ok(()),
         }
-        Ok(None)
     }
 
-    async fn provision(&self) -> Result<Option<String>> {
+    /// The namespace is always the claim's own, which keeps tenants apart.
+    fn selection(&self) -> Selection<'_> {
+        let spec = &self.source["spec"];
+        let original = spec["claim"].as_str().unwrap_or(name(self.claim));
+        Selection {
+            claim: format!("{}/{original}", namespace(self.claim)),
+            backup: spec["backup"].as_str(),
+            cluster: spec["cluster"].as_str(),
+        }
+    }
+
+    async fn provision(&self, movers: &mut Movers<'_>) -> Result<()> {
         let Self { api, path, source, claim } = *self;
-        api.target_of(source).await?;
-        let class_name = text(claim, "/spec/storageClassName");
-        let class = api
-            .get("/apis/storage.k8s.io/v1/storageclasses", class_name)
-            .await?
-            .unwrap_or_default();
-        let refuse =
-            |reason| Err(Error::Failed(format!("spec.storageClassName: {class_name:?} {reason}")));
-        if class["provisioner"] != csi_common::PLUGIN_NAME {
-            return refuse("is not a class of Holdfast");
-        } else if class["parameters"].to_string().contains("${pvc.name}") {
-            return refuse("names a Secret after the claim; use `holdfast backup restore`");
-        }
-        let (mut annotations, mut spec) =
-            (claim["metadata"]["annotations"].clone(), claim["spec"].clone());
-        if class["volumeBindingMode"] == "WaitForFirstConsumer"
-            && annotations[SELECTED_NODE].is_null()
-        {
-            return Ok(Some("waiting for a pod that uses the claim".into()));
-        }
-        // A GitOps tool would take the temporary claim for one of its own, and prune it.
-        let is_needed =
-            |key: &str| key == SELECTED_NODE || class["parameters"].to_string().contains(key);
-        annotations.as_object_mut().into_iter().for_each(|all| all.retain(|key, _| is_needed(key)));
-        annotations[RESTORE_ANNOTATION] = json!(name(claim));
-        (spec["dataSource"], spec["dataSourceRef"]) = (Value::Null, Value::Null);
-        let (name, owner) = (temporary_name(claim), owned_by("v1", "PersistentVolumeClaim", claim));
-        api.create(path, &json!({ "metadata": { "name": name, "annotations": annotations, "ownerReferences": owner }, "spec": spec })).await?;
-        Ok(Some(format!("waiting for the volume of claim {name}")))
-    }
-
-    async fn fill(&self, movers: &mut Movers<'_>, temporary: &Value) -> Result<Option<String>> {
-        let Self { api, source, claim, .. } = *self;
-        let bound =
-            api.get(VOLUMES, text(temporary, "/spec/volumeName")).await?.unwrap_or_default();
-        // A user can name any PersistentVolume in a claim.
-        if bound["spec"]["claimRef"]["uid"] != temporary["metadata"]["uid"] {
-            return Ok(None);
-        }
-        let id = text(&bound, "/spec/csi/volumeHandle");
-        let volume = match api.cluster.get_volume(id).await {
-            Err(error @ client::Error::Status { .. }) => {
-                return Err(Error::Failed(format!(
-                    "{}, perhaps for lack of space; see `holdfast events`, and recreate the claim",
-                    error.message()
-                )));
-            }
-            volume => volume?,
-        };
-        if !volume.importing {
-            if volume.restored_from.is_empty()
-                || name(&bound) != format!("pvc-{}", text(temporary, "/metadata/uid"))
-            {
-                return Err(Error::Failed(format!(
-                    "PersistentVolume {} was not created for this restore",
-                    name(&bound)
-                )));
-            }
-            self.show(format!("restored from backup {}", volume.restored_from), false).await?;
-            let owner = json!({ "name": name(claim), "uid": claim["metadata"]["uid"], "resourceVersion": null });
-            return api
-                .patch(VOLUMES, &bound, json!({ "spec": { "claimRef": owner } }))
-                .await
-                .map(|()| None);
-        }
         let target = api.target_of(source).await?;
-        let task = Task::new(
-            "restore",
-            &format!("{id} {}", revision(source)),
-            &target,
-            id.parse().ok().map(Subject::Restorer),
-        );
-        if matches!(movers.state(&task).await?, State::Absent) {
-            let original = source["spec"]["claim"].as_str().unwrap_or(name(claim));
-            let mut arguments = vec![
-                "download".into(),
-                format!("--volume={id}"),
-                format!("--claim={}/{original}", namespace(claim)),
-            ];
-            arguments.extend(
-                source["spec"]["backup"].as_str().map(|backup| format!("--backup={backup}")),
-            );
-            movers.start(&task, arguments).await?;
+        let class = temporary::class_of(api, claim).await?;
+        if temporary::needs_node(&class) && !has_node(claim) {
+            return self
+                .show(Notice::Progress, "waiting for a pod that uses the claim".into())
+                .await;
         }
-        Ok(Some(format!("{}% restored", volume.restored_bytes * 20 / volume.size_bytes.max(1) * 5)))
+        let contents = match look_up(api, movers, claim, &target, &self.selection()).await? {
+            // The cause of the last failure stays while the lookup is repeated.
+            Lookup::Running if self.shown().starts_with(BLOCKED) => return Ok(()),
+            Lookup::Running => {
+                let message = format!("looking for a backup in target {}", name(&target));
+                return self.show(Notice::Progress, message).await;
+            }
+            Lookup::Found(_) => Contents::Backup,
+            Lookup::NoBackup(_) if may_start_empty(source, claim) => Contents::Empty,
+            Lookup::NoBackup(message) => return Err(Error::Failed(message)),
+        };
+        let name = temporary::name_for(claim);
+        let mut manifest = temporary::manifest(&name, claim, &class, contents);
+        manifest["metadata"]["ownerReferences"] = owned_by("v1", "PersistentVolumeClaim", claim);
+        api.create(path, &manifest).await?;
+        self.show(Notice::Progress, format!("waiting for the volume of claim {name}")).await
     }
 
-    async fn show(&self, message: String, warning: bool) -> Result<()> {
+    async fn fill(&self, movers: &mut Movers<'_>, temporary: &Value) -> Result<()> {
+        let Self { api, source, claim, .. } = *self;
+        let Some(bound) = temporary::new_volume_of(api, temporary).await? else { return Ok(()) };
+        if temporary::contents(temporary) == Contents::Empty {
+            let target = text(source, "/spec/target");
+            let message = format!("started empty: target {target} has no backup of this claim");
+            self.show(Notice::StartedEmpty, message).await?;
+        } else {
+            match temporary::fill(api, movers, source, &self.selection(), &bound).await? {
+                Fill::Running(progress) => return self.show(Notice::Progress, progress).await,
+                Fill::Complete(backup) => {
+                    self.show(Notice::Progress, format!("restored from backup {backup}")).await?;
+                }
+            }
+        }
+        temporary::hand_over(api, &bound, name(claim), claim["metadata"]["uid"].as_str()).await
+    }
+
+    fn shown(&self) -> &str {
+        self.claim["metadata"]["annotations"][PROGRESS_ANNOTATION].as_str().unwrap_or_default()
+    }
+
+    /// Puts `message` into the claim's annotation and into an Event, unless it is the last one.
+    async fn show(&self, notice: Notice, message: String) -> Result<()> {
         let Self { api, path, claim, .. } = *self;
-        if claim["metadata"]["annotations"][PROGRESS] == message {
+        if self.shown() == message {
             return Ok(());
         }
-        match api
-            .patch(path, claim, json!({ "metadata": { "annotations": { PROGRESS: message } } }))
-            .await
-        {
+        let patch = json!({ "metadata": { "annotations": { PROGRESS_ANNOTATION: message } } });
+        match api.patch(path, claim, patch).await {
             Err(error) if error.is_lasting() => tracing::debug!(%error, "cannot annotate a claim"),
             patched => patched?,
         }
-        let subject = EventTarget::Claim(
-            namespace(claim).into(),
-            name(claim).into(),
-            text(claim, "/metadata/uid").into(),
-        );
-        let event = EventSpec {
-            subject,
-            reason: if warning { "RestoreFailed" } else { "Restore" }.into(),
-            text: message,
-            warning,
+        let reason = match notice {
+            Notice::Progress => "Restore",
+            Notice::StartedEmpty => "StartedEmpty",
+            Notice::Failed => "RestoreFailed",
         };
-        if let Err(error) = api.kubernetes.emit(&event, &api.here, jiff::Timestamp::now()).await {
-            tracing::warn!(%error, "cannot emit an Event");
-        }
+        let warning = matches!(notice, Notice::Failed);
+        api.emit("PersistentVolumeClaim", claim, reason, message, warning).await;
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claim_starts_empty_only_if_its_source_names_no_other_data() {
+        let claim = json!({ "metadata": { "name": "data" } });
+        for (spec, expected) in [
+            (json!({}), true),
+            (json!({ "claim": "data" }), true),
+            (json!({ "claim": "date" }), false),
+            (json!({ "backup": "0123abcd" }), false),
+            (json!({ "cluster": "production" }), false),
+        ] {
+            assert_eq!(may_start_empty(&json!({ "spec": spec }), &claim), expected, "{spec}");
+        }
     }
 }

@@ -7,11 +7,10 @@ use crate::timetable::Timetable;
 use client::backup::{Retention, Series, parse_age};
 use client::credentials::secret::digest;
 use health::kubernetes::text;
+use health::restores::RUN_NOW_ANNOTATION;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// A new value of this annotation starts a run of a schedule, or a test of a target.
-const RUN_NOW: &str = "holdfast.dev/run-now";
 /// How many groups are backed up at a time, unless the schedule says otherwise.
 const CONCURRENT_BACKUPS: usize = 3;
 /// How many groups get their snapshots in one pass.
@@ -19,7 +18,7 @@ const SNAPSHOTS_PER_PASS: usize = 10;
 
 /// The value of the annotation; empty if there is none.
 pub fn run_now(object: &Value) -> &str {
-    object["metadata"]["annotations"][RUN_NOW].as_str().unwrap_or_default()
+    object["metadata"]["annotations"][RUN_NOW_ANNOTATION].as_str().unwrap_or_default()
 }
 
 pub struct Schedule {

@@ -11,8 +11,9 @@ const WATCH_TIMEOUT_SECONDS: u32 = 30;
 
 /// Runs forever.
 pub async fn notify_of_changes(client: kube::Client, changed: &Notify) {
-    let ours = ["BackupTarget", "BackupSchedule", "SnapshotSchedule", "BackupSource"]
-        .map(|kind| GroupVersionKind::gvk("holdfast.dev", "v1alpha1", kind));
+    let ours =
+        ["BackupTarget", "BackupSchedule", "SnapshotSchedule", "BackupSource", "BackupRestore"]
+            .map(|kind| GroupVersionKind::gvk("holdfast.dev", "v1alpha1", kind));
     let kinds = ours.into_iter().chain([GroupVersionKind::gvk("", "v1", "PersistentVolumeClaim")]);
     let mut events = stream::select_all(kinds.map(|kind| {
         let objects = Api::<DynamicObject>::all_with(client.clone(), &ApiResource::from_gvk(&kind));

@@ -1,6 +1,7 @@
 //! `holdfast backup create` and `upload`.
 
-use super::repository::{RepositoryOptions, check_version, to_json, wait, warn_about};
+use super::in_cluster;
+use super::repository::{RepositoryOptions, check_version, invalid, to_json, wait, warn_about};
 use crate::output::{Output, Table, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
@@ -19,7 +20,6 @@ type Labels = BTreeMap<String, BTreeMap<String, String>>;
 #[derive(Clone, Debug, clap::Args)]
 pub struct CreateArguments {
     /// Volume ids, names or claims.
-    #[arg(required = true)]
     volumes: Vec<String>,
     #[command(flatten)]
     common: Common,
@@ -57,6 +57,17 @@ struct Common {
 
 pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Output) -> Result<()> {
     let CreateArguments { volumes, common } = arguments;
+    if let Some(target) = common.repository.in_cluster(options)? {
+        in_cluster::refuse_direct_options(&[
+            ("--full", common.full),
+            ("--init", common.init),
+            ("--bandwidth-limit", common.bandwidth_limit.is_some()),
+        ])?;
+        return in_cluster::create(&target, volumes, output);
+    }
+    if volumes.is_empty() {
+        return Err(invalid("volumes", "name at least one volume or claim".into()).into());
+    }
     let series = Series::of_backups(&format!(
         "{MANUAL}{}",
         &digest(common.repository.target()?.location().as_bytes())[..8]

@@ -1,9 +1,11 @@
 //! `holdfast backup list`, `verify`, `check`, `delete` and `prune`, which need no cluster.
 
+use super::in_cluster;
 use super::repository::{RepositoryOptions, is_called, not_found, show, to_json, warn_about};
 use crate::confirm::Confirmation;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
+use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Depth, Problem, Pruned, Repository};
 use client::backup::{Retention, parse_age};
@@ -19,7 +21,10 @@ pub struct ListArguments {
     repository: RepositoryOptions,
 }
 
-pub fn list(arguments: &ListArguments, output: Output) -> Result<()> {
+pub fn list(options: &TargetOptions, arguments: &ListArguments, output: Output) -> Result<()> {
+    if let Some(target) = arguments.repository.in_cluster(options)? {
+        return in_cluster::list(&target, arguments.name.as_deref(), output);
+    }
     let mut backups = arguments.repository.open()?.list()?;
     backups.retain(|it| arguments.name.iter().all(|name| is_called(it, name)));
     warn_about(&backups);

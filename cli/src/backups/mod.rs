@@ -3,6 +3,7 @@
 mod choice;
 mod create;
 mod download;
+mod in_cluster;
 mod maintain;
 mod probe;
 mod repository;
@@ -20,6 +21,8 @@ pub enum BackupCommand {
     ///
     /// All volumes are taken at one moment. Their snapshot stays in the cluster, so that the next backup
     /// reads only what has changed. The first backup creates the repository.
+    ///
+    /// With a BackupTarget, the cluster runs the schedules that select the claims, or all of that target.
     Create(create::CreateArguments),
     /// Create volumes from backups, and on Kubernetes their claims.
     ///
@@ -32,7 +35,7 @@ pub enum BackupCommand {
     Serve(serve::ServeArguments),
     /// Test a target: write, read a range, list and delete, and try the key. This needs no cluster.
     Probe(probe::ProbeArguments),
-    /// List the backups in a target. This needs no cluster.
+    /// List the backups in a target. With its key, this needs no cluster.
     List(maintain::ListArguments),
     /// Read the share of the target that is due, and save what is intact in damaged objects.
     ///
@@ -60,7 +63,7 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
         BackupCommand::Download(it) => download::download(&options, &it, output),
         BackupCommand::Serve(arguments) => serve::serve(&arguments),
         BackupCommand::Probe(arguments) => probe::probe(&arguments, output),
-        BackupCommand::List(it) => maintain::list(&it, output),
+        BackupCommand::List(it) => maintain::list(&options, &it, output),
         BackupCommand::Verify(arguments) => maintain::verify(&arguments, output),
         BackupCommand::Check(it) => maintain::check(&it, output),
         BackupCommand::Delete(it) => maintain::delete(&it, output),

@@ -1,6 +1,8 @@
 //! The options that select a repository, and what the backup commands share.
 
+use super::in_cluster::ClusterTarget;
 use crate::output::{Output, Table, ago, rfc3339, size};
+use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
 use client::Client;
@@ -13,12 +15,13 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct RepositoryOptions {
-    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS.
-    #[arg(long, value_name = "DIR_OR_URL", env = "HOLDFAST_BACKUP_TARGET")]
-    target: String,
+    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS. Without --key-file,
+    /// `list`, `create` and `restore` take the name of a BackupTarget [default: the only one].
+    #[arg(long, value_name = "TARGET", env = "HOLDFAST_BACKUP_TARGET")]
+    target: Option<String>,
     /// File with the key that encrypts the backups, as text. Keep a copy outside the cluster.
     #[arg(long, value_name = "FILE", env = "HOLDFAST_BACKUP_KEY_FILE")]
-    key_file: PathBuf,
+    key_file: Option<PathBuf>,
     /// File with the lines AWS_ACCESS_KEY_ID=…, AWS_SECRET_ACCESS_KEY=… and optionally AWS_REGION=…, or
     /// a directory with files of those names [default: the environment].
     #[arg(long, value_name = "PATH")]
@@ -29,13 +32,25 @@ pub struct RepositoryOptions {
 }
 
 impl RepositoryOptions {
+    /// The BackupTarget that these options mean, unless they reach a target directly.
+    pub fn in_cluster(&self, options: &TargetOptions) -> Result<Option<ClusterTarget>> {
+        let name = self.target.as_deref();
+        let is_direct = self.key_file.is_some()
+            || self.s3_credentials.is_some()
+            || self.ca_file.is_some()
+            || name.is_some_and(|name| name.contains(['/', ':']));
+        if is_direct { Ok(None) } else { ClusterTarget::find(options, name).map(Some) }
+    }
+
     pub fn target(&self) -> Result<Target> {
+        let missing = || invalid("target", "pass --target with a directory or a URL".into());
+        let location = self.target.as_ref().ok_or_else(missing)?;
         let mut settings = self.settings().context("--s3-credentials")?;
         if let Some(file) = &self.ca_file {
             settings
                 .insert("CA_CERTIFICATE".into(), fs::read_to_string(file).context("--ca-file")?);
         }
-        Ok(Target::new(&self.target, &settings)?)
+        Ok(Target::new(location, &settings)?)
     }
 
     fn settings(&self) -> Result<BTreeMap<String, String>> {
@@ -63,7 +78,9 @@ impl RepositoryOptions {
 
     /// The key, without the white space that restic removes from a password file.
     pub fn key(&self) -> Result<String> {
-        let text = fs::read_to_string(&self.key_file).map_err(|error| {
+        let missing = || invalid("key", "pass --key-file to reach a target directly".into());
+        let file = self.key_file.as_ref().ok_or_else(missing)?;
+        let text = fs::read_to_string(file).map_err(|error| {
             invalid("key", format!("{error}; --key-file, or `key` in the target's Secret, needs text such as from `openssl rand -base64 32`"))
         })?;
         let key = text.trim_start_matches('\u{feff}').trim();

@@ -1,6 +1,7 @@
 //! `holdfast backup restore`.
 
 use super::choice::{ChoiceOptions, Chooser};
+use super::in_cluster::{self, Claims, Request};
 use super::repository::{RepositoryOptions, check_version, invalid, show, wait};
 use crate::output::{Output, rfc3339, size};
 use crate::progress::{Progress, Unit};
@@ -40,6 +41,10 @@ pub struct RestoreArguments {
     /// Restore into this new claim.
     #[arg(long, value_name = "NAMESPACE/NAME", conflicts_with_all = ["namespace", "all"], value_parser = adopt::parse_claim)]
     claim: Option<String>,
+    /// Replace the data of a claim that exists, once no pod uses it. The old data are kept under another
+    /// claim. This needs a BackupTarget.
+    #[arg(long)]
+    in_place: bool,
     /// Number of replicas, 1 to 3 [default: as in the backup].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     repl: Option<u32>,
@@ -70,6 +75,28 @@ impl RestoreArguments {
         Ok(chosen)
     }
 
+    /// The same for a BackupTarget.
+    fn request(&self) -> Result<Request<'_>> {
+        in_cluster::refuse_direct_options(&[
+            ("--before", self.choice.before.is_some()),
+            ("--name", self.name.is_some()),
+            ("--repl", self.repl.is_some()),
+            ("--allow-damage", self.allow_damage),
+        ])?;
+        let claims = if self.backups.is_empty() {
+            Claims::All { namespace: self.namespace.as_deref() }
+        } else {
+            Claims::Named(&self.backups)
+        };
+        Ok(Request {
+            claims,
+            into: self.claim.as_deref(),
+            cluster: self.choice.cluster.as_deref(),
+            in_place: self.in_place,
+            dry_run: self.dry_run,
+        })
+    }
+
     /// Describes the volume to create.
     fn adjust(&self, mut manifest: Manifest) -> Manifest {
         if let Some(name) =
@@ -92,6 +119,14 @@ pub fn restore(
     arguments: &RestoreArguments,
     output: Output,
 ) -> Result<()> {
+    if let Some(target) = arguments.repository.in_cluster(options)? {
+        return in_cluster::restore(&target, &arguments.request()?, output);
+    }
+    if arguments.in_place {
+        let reason =
+            "it needs a BackupTarget; leave out --key-file, or restore under another --name";
+        return Err(invalid("--in-place", reason.into()).into());
+    }
     let repository = arguments.repository.open()?;
     let mut all = repository.list()?;
     if arguments.dry_run {

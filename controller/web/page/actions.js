@@ -105,7 +105,7 @@ export function revert(state, volume) {
     question: `Revert ${volume.label} to a snapshot?`,
     consequence: "No pod may be using the volume. Its present data is kept as a new snapshot, so this can be undone.",
     fields: [
-      choice("Revert to", "snapshot_id", own.map((one) => [one.snapshot_id, `${one.claim || one.name} (${time(one.created_unix_ms)})`])),
+      choice("Revert to", "snapshot_id", own.map((one) => [one.snapshot_id, `${state.groupNames[one.group_id] ?? one.label} (${time(one.created_unix_ms)})`])),
       input("Keep the present data as", "undo_name", { value: `before-revert-${timestamp()}` }),
     ],
     verb: "Revert",
@@ -136,3 +136,28 @@ export const drain = (state, node) =>
     verb: "Drain",
     action: () => ({ action: "drain", node: node.node }),
   }), `Drain ${node.name}`);
+
+/** Runs a schedule at once. `claim` is the one for which the user wants that, if any. */
+export const backUp = (state, schedule, claim) =>
+  !schedule.spec.suspend && button(state, "Back up now", () => ({
+    question: `Run the schedule ${schedule.name} now?`,
+    consequence: `All claims of the schedule are backed up to ${schedule.spec.target}. These backups count towards its retention.`,
+    verb: "Back up",
+    action: () => ({ action: "backup", schedule: schedule.name }),
+  }), `Back up ${claim ?? schedule.name} now`);
+
+/** Restores a backup of a listing, by default its newest. `exists` says whether the cluster has that claim. */
+export const restore = (state, listing, exists, chosen) =>
+  listing.claim.includes("/") && button(state, "Restore", () => ({
+    question: `Restore ${listing.claim}?`,
+    consequence: "The backup goes into a new volume. A claim that is restored in place gets that volume once no pod uses it, and its present data are kept under another claim.",
+    fields: [
+      choice("Backup", "backup", [["", "the newest"], ...listing.backups.map((one) => [one.id, `${time(Date.parse(one.time))} (${one.id})`])], chosen?.id ?? ""),
+      exists && choice("Where", "in_place", [["", "into a new claim"], ["yes", "in place"]], ""),
+      input(exists ? "New claim, unless in place" : "New claim", "into",
+        { value: exists ? `${listing.claim}-restored` : listing.claim, pattern: ".+/.+", title: "NAMESPACE/NAME" }),
+    ],
+    verb: "Restore",
+    action: ({ backup, into, in_place }) =>
+      ({ action: "restore", target: listing.target, claim: listing.claim, backup: backup || null, into: in_place ? listing.claim : into, in_place: Boolean(in_place) }),
+  }), chosen ? `Restore backup ${chosen.id}` : `Restore ${listing.claim}`);

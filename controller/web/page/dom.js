@@ -64,3 +64,10 @@ export const table = (heads, rows) =>
 /** A bar filled to the fraction `part`, from 0 to 1. */
 export const bar = (role, label, part) =>
   h("div.bar", { role, "aria-label": label, "aria-valuenow": Math.round(100 * part) }, h("i", { style: `width:${100 * part}%` }));
+
+/** The first cell of a row. Names can be of any length, so it wraps instead of pushing the other columns away. */
+export const named = (...content) => h("th.name", { scope: "row" }, content);
+
+/** A button that shows more of `all`, if the page has not reached its end. */
+export const more = (state, all) =>
+  all.length > state.rows && h("button.more", { onclick: () => state.set({ rows: state.rows * 2 }) }, `Show more of ${all.length.toLocaleString("en")}`);

@@ -16,7 +16,14 @@ export function latency(seconds) {
 
 export function duration(seconds) {
   if (seconds < 120) return `${Math.round(seconds)} s`;
-  return seconds < 3600 ? `${Math.round(seconds / 60)} min` : `${Number((seconds / 3600).toFixed(1))} h`;
+  if (seconds < 3600) return `${Math.round(seconds / 60)} min`;
+  return seconds < 3 * 86400 ? `${Number((seconds / 3600).toFixed(1))} h` : `${Math.round(seconds / 86400)} days`;
+}
+
+/** The age of a moment. A clock that is less than a minute ahead of the browser's is not worth reporting. */
+export function ago(unixMs) {
+  const seconds = (Date.now() - unixMs) / 1e3;
+  return seconds < -60 ? `in ${duration(-seconds)}` : `${duration(Math.max(seconds, 0))} ago`;
 }
 
 /** Local time, with the date unless that is today. */

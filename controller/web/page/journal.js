@@ -47,7 +47,7 @@ export function events(state, list) {
     h("tr",
       h("td.quiet", time(event.unix_ms)),
       h("td", event.kind),
-      h("td", volumeLink(state, event.volume_id, event.volume)),
+      h("td.name", volumeLink(state, event.volume_id, event.volume)),
       h("td", event.node),
       h("td.wraps", event.message))));
 }

@@ -2,6 +2,7 @@
 
 import { create } from "./actions.js";
 import { request, token } from "./api.js";
+import { backups } from "./backups.js";
 import { badge, isVerified, nodes, verdict, healthName } from "./cluster.js";
 import { h, render, section } from "./dom.js";
 import { capital, count } from "./format.js";
@@ -15,7 +16,7 @@ const SPACE_MS = 5_000;
 /** Number of volumes and events on the front page. */
 const FRONT_PAGE_ROWS = 6;
 
-const nothing = () => ({ session: null, overview: null, history: null, space: {}, volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
+const nothing = () => ({ session: null, overview: null, history: null, backups: null, space: {}, groupNames: {}, volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
 const state = {
   ...nothing(),
   filter: "",
@@ -39,6 +40,7 @@ const VIEWS = new Map(Object.entries({
   ],
   volumes: (id) => (id ? detail(state, id) : list(state)),
   snapshots: () => section("Snapshots", null, snapshots(state, state.snapshots)),
+  backups: (name) => backups(state, name),
   failovers: () => section("Failovers", null, failovers(state, state.failovers)),
   events: () => section("Events", null, events(state, state.events)),
 }));
@@ -115,19 +117,27 @@ async function poll() {
   const asked = { calendar: Date.now(), monotonic: performance.now() };
   const [session, overview] = await Promise.all([state.session ?? request("session"), request("overview")]);
   const changed = (part) => overview.revisions[part] !== state.overview?.revisions[part] && request(part);
-  const { id } = route();
-  const [inventory, journal, history] = await Promise.all([changed("inventory"), changed("journal"), id ? measured(id) : null]);
+  const { view, id } = route();
+  const [inventory, journal, history] = await Promise.all([changed("inventory"), changed("journal"), view === "volumes" && id ? measured(id) : null]);
   const byId = inventory ? new Map(inventory.volumes.map((volume) => [volume.id, volume])) : state.byId;
   return { session, overview, asked, problem: null, byId, history, ...inventory, ...journal };
 }
 
 let spaceDue = 0;
 
-/** Fetches the space of volumes and snapshots if it is shown. It is not part of a poll, because it waits for all nodes. */
+/** Fetches the space of volumes and snapshots, and the names of groups, if they are shown. A poll must not wait for all nodes or Kubernetes. */
 async function refreshSpace() {
   if (!["volumes", "snapshots"].includes(route().view) || performance.now() < spaceDue) return;
   spaceDue = performance.now() + SPACE_MS;
-  state.set({ space: await request("space").catch(() => ({})) });
+  const [space, groupNames] = await Promise.all(["space", "group-names"].map((part) => request(part).catch(() => ({}))));
+  state.set({ space, groupNames });
+}
+
+/** Fetches the backups if they are shown. They come from Kubernetes, whose failure must not hide the cluster's state. */
+async function refreshBackups() {
+  if (route().view !== "backups") return;
+  const backups = await request("backups").catch((error) => ({ error: error.message }));
+  if (token.get()) state.set({ backups });
 }
 
 let round = 0;
@@ -143,6 +153,7 @@ async function follow() {
     if ([401, 403].includes(news.status)) return signOut(news.message);
     state.set(news instanceof Error ? { problem: news.message } : news);
     refreshSpace();
+    refreshBackups();
     await pause;
   }
 }

@@ -4,8 +4,8 @@
 import { expand, create, move, revert, snapshot } from "./actions.js";
 import { chart } from "./chart.js";
 import { nodeName } from "./cluster.js";
-import { bar, empty, h, section, table } from "./dom.js";
-import { bytes, count, duration, latency, number, time } from "./format.js";
+import { bar, empty, h, more, named, section, table } from "./dom.js";
+import { ago, bytes, count, duration, latency, number, time } from "./format.js";
 import { events, failovers, volumeLink } from "./journal.js";
 
 /** Rows shown until the user asks for more. */
@@ -41,16 +41,16 @@ function progress(state, { kind, node, done_bytes, total_bytes, bytes_per_second
 }
 
 const SPACE = { used_bytes: "Used", shared_bytes: "Shared", exclusive_bytes: "Freed if deleted" };
-const spaceHeads = () => Object.values(SPACE).map((name) => h("th.optional", { title: "On each replica" }, name));
+const spaceHeads = () => Object.values(SPACE).map((name) => h("th.optional.space", { title: "On each replica" }, name));
 const spaceCells = (state, id) => Object.keys(SPACE).map((key) => h("td.quiet.optional", state.space[id] ? bytes(state.space[id][key]) : "–"));
 
 function row(state, volume, withSpace) {
-  const where = volume.attached_node ? ` on ${nodeName(state, volume.attached_node)}` : "";
+  const where = volume.attached_node > 0 && h("small", ` on ${nodeName(state, volume.attached_node)}`);
   return h("tr",
-    h("th", { scope: "row" }, volumeLink(state, volume.id), volume.trouble && h("small.error", volume.trouble)),
+    named(volumeLink(state, volume.id), volume.trouble && h("small.error", volume.trouble)),
     h("td.quiet.optional", bytes(volume.size_bytes)),
     withSpace && spaceCells(state, volume.id),
-    h("td.quiet.optional", volume.state + where),
+    h("td.quiet.optional", volume.state, where),
     replicas(state, volume),
     h(volume.in_sync < volume.desired ? "td.fewer" : "td.quiet", `${volume.in_sync} of ${volume.desired}`));
 }
@@ -63,9 +63,6 @@ export function matrix(state, volumes, withSpace = false) {
   const tasks = (volume) => state.overview.tasks.filter((task) => task.volume_id === volume.id).map((task) => progress(state, task));
   return table(heads, volumes.map((volume) => [row(state, volume, withSpace), tasks(volume)]));
 }
-
-const more = (state, all) =>
-  all.length > state.rows && h("button.more", { onclick: () => state.set({ rows: state.rows * 2 }) }, `Show more of ${number(all.length)}`);
 
 export function list(state) {
   const sought = state.filter.toLowerCase();
@@ -86,14 +83,12 @@ export function snapshots(state, all) {
   if (!all.length) return empty("No snapshots.");
   const rows = all.slice(0, state.rows).map((one) =>
     h("tr",
-      h("th", { scope: "row" }, one.name, one.group_name && h("small", `group ${one.group_name}`)),
-      h("td", volumeLink(state, one.volume_id, "deleted")),
-      h("td.quiet", bytes(one.size_bytes)),
-      spaceCells(state, one.snapshot_id),
+      named(h("span", { title: one.name }, state.groupNames[one.group_id] ?? one.label), h("small", one.origin)),
+      h("td.name", volumeLink(state, one.volume_id, "deleted"), h("small", bytes(one.size_bytes))),
       h("td.quiet", time(one.created_unix_ms)),
-      h("td.quiet", one.nodes.join(", ")),
-      h("td", !one.ready ? "creating" : one.degraded ? "ready, degraded" : "ready")));
-  return [table(["Snapshot", "Volume", "Size", ...spaceHeads(), "Time", "Nodes", "State"], rows), more(state, all)];
+      spaceCells(state, one.snapshot_id),
+      h("td.state", !one.ready ? "creating" : one.degraded ? "ready, degraded" : "ready", h("small", `on ${one.nodes.join(", ")}`))));
+  return [table(["Snapshot", "Volume", "Time", ...spaceHeads(), "State"], rows), more(state, all)];
 }
 
 function charts(state) {
@@ -108,7 +103,7 @@ function charts(state) {
       : empty("No data yet. Statistics are collected while the volume is attached."));
 }
 
-const backup = ({ backup_unix_ms: at }) => (at ? `backed up ${duration(Math.max(Date.now() - at, 0) / 1e3)} ago` : "no backup");
+const backup = ({ backup_unix_ms: at }) => (at ? `backed up ${ago(at)}` : "no backup");
 
 export function detail(state, id) {
   const volume = state.byId.get(id);

@@ -9,6 +9,7 @@ use client::api::{
     Volume,
 };
 use core::fmt;
+use health::restores::RestoreSpec;
 use health::{drain, label};
 use serde::Deserialize;
 use tonic::Code;
@@ -27,6 +28,8 @@ pub enum Action {
     Revert { volume_id: String, snapshot_id: String, undo_name: String },
     Move { volume_id: String, from: u64, to: u64 },
     Drain { node: u64 },
+    Backup { schedule: String },
+    Restore { target: String, claim: String, backup: Option<String>, into: String, in_place: bool },
 }
 
 impl Action {
@@ -37,7 +40,11 @@ impl Action {
             | Self::Snapshot { volume_id, .. }
             | Self::Revert { volume_id, .. }
             | Self::Move { volume_id, .. } => volume_id,
-            Self::Create { .. } | Self::Claim { .. } | Self::Drain { .. } => "",
+            Self::Create { .. }
+            | Self::Claim { .. }
+            | Self::Drain { .. }
+            | Self::Backup { .. }
+            | Self::Restore { .. } => "",
         }
     }
 }
@@ -65,6 +72,11 @@ impl fmt::Display for Action {
                 write!(f, "move a replica from node {from} to node {to}")
             }
             Self::Drain { node } => write!(f, "drain the disk of node {node}"),
+            Self::Backup { schedule } => write!(f, "run the backup schedule {schedule}"),
+            Self::Restore { claim, into, in_place, .. } => {
+                let manner = if *in_place { " in place" } else { "" };
+                write!(f, "restore a backup of {claim} into {into}{manner}")
+            }
         }
     }
 }
@@ -141,6 +153,25 @@ impl Operator {
                 tokio::spawn(self.clone().finish_drain(*node));
                 Ok("the disk is being drained; an event will report the result".into())
             }
+            (Action::Backup { schedule }, Some(claims)) => {
+                claims.run_schedule(schedule).await?;
+                Ok(format!("schedule {schedule} is starting"))
+            }
+            (Action::Restore { target, claim, backup, into, in_place }, Some(claims)) => {
+                let spec = RestoreSpec {
+                    target: target.clone(),
+                    claim: claim.clone(),
+                    backup: backup.clone(),
+                    into: into.clone(),
+                    in_place: *in_place,
+                    ..RestoreSpec::default()
+                };
+                let name = claims.restore(&spec).await?;
+                Ok(format!("BackupRestore {name} created; deleting it cancels the restore"))
+            }
+            (Action::Backup { .. } | Action::Restore { .. }, None) => Err(Error::Invalid(
+                "without Kubernetes, the cluster knows no target; use `holdfast backup`".into(),
+            )),
         }
     }
 

@@ -7,6 +7,7 @@ macro_rules! embedded {
 const FILES: &[(&str, &str)] = embedded![
     "actions.js",
     "api.js",
+    "backups.js",
     "chart.js",
     "cluster.js",
     "dom.js",

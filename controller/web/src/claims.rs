@@ -2,9 +2,12 @@
 //! token, so that RBAC, quotas and the audit log apply, the filesystem is expanded with its volume,
 //! and the controller needs no permissions of its own for them.
 
+use crate::backups::ours;
 use crate::error::{Error, with_timeout};
 use client::api::Volume;
+use health::restores::{RUN_NOW_ANNOTATION, RestoreSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{
     ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
 };
@@ -80,6 +83,32 @@ impl Claims {
         let pods: Vec<Value> = pods.into_iter().flatten().map(|pod| json!(pod)).collect();
         health::kubernetes::revert_refusal(&volume.claim, &pods)
             .map_or(Ok(()), |text| Err(Error::Invalid(text)))
+    }
+
+    /// Starts a run of a BackupSchedule.
+    pub async fn run_schedule(&self, name: &str) -> Result<(), Error> {
+        let schedules = Api::<DynamicObject>::all_with(self.0.clone(), &ours("BackupSchedule"));
+        let annotations = json!({ RUN_NOW_ANNOTATION: Timestamp::now().to_string() });
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        with_timeout(schedules.patch(checked(name)?, &PatchParams::default(), &patch)).await?;
+        Ok(())
+    }
+
+    /// Creates a BackupRestore, and returns its name. A taken name is refused here, because the page
+    /// cannot delete a request that waits for it.
+    pub async fn restore(&self, spec: &RestoreSpec) -> Result<String, Error> {
+        let (namespace, name) = spec.into.split_once('/').unwrap_or(("", &spec.into));
+        let claims = Api::<PersistentVolumeClaim>::namespaced(self.0.clone(), checked(namespace)?);
+        if !spec.in_place && with_timeout(claims.get_opt(checked(name)?)).await?.is_some() {
+            let text = format!("claim {} exists; name another, or restore in place", spec.into);
+            return Err(Error::Invalid(text));
+        }
+        let kind = ours("BackupRestore");
+        let restores = Api::all_with(self.0.clone(), &kind);
+        let mut object = DynamicObject::new("", &kind).data(json!({"spec": spec}));
+        object.metadata.name = None;
+        object.metadata.generate_name = Some(spec.name_prefix());
+        Ok(with_timeout(restores.create(&PostParams::default(), &object)).await?.name_any())
     }
 
     /// The claim of `volume` and its namespace. A retained volume outlives its claim, and a

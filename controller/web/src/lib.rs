@@ -7,6 +7,7 @@
 //! ```text
 //!  listen ─► routes ─► login ─┬► observer ─► view     current state, assessed by the crate `health`
 //!              │              ├► journal              events and failovers
+//!              │              ├► backups              targets, schedules and listings, from Kubernetes
 //!            assets           ├► history ─► series    the last hours of each volume's statistics
 //!                             └► actions ─► claims    changes, through the control API or Kubernetes
 //! ```
@@ -14,6 +15,7 @@
 
 mod actions;
 mod assets;
+mod backups;
 mod claims;
 mod error;
 mod history;

@@ -99,6 +99,14 @@ impl Login {
         }
     }
 
+    /// The controller's own client, or `None` outside Kubernetes.
+    pub(crate) fn controller(&self) -> Option<&Client> {
+        match &self.0 {
+            Method::Token(_) => None,
+            Method::Kubernetes(reviewer) => Some(&reviewer.client),
+        }
+    }
+
     /// A client that changes claims as the user of `token`, or `None` outside Kubernetes.
     pub(crate) fn claims(&self, token: &str) -> Result<Option<Claims>, Error> {
         match &self.0 {

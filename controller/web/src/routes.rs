@@ -2,6 +2,7 @@
 
 use crate::actions::Operator;
 use crate::assets;
+use crate::backups::Backups;
 use crate::error::Error;
 use crate::history::History;
 use crate::journal::Journal;
@@ -32,6 +33,7 @@ pub struct Site {
     observer: Observer,
     journal: Journal,
     history: Arc<History>,
+    backups: Backups,
 }
 
 impl Site {
@@ -39,8 +41,14 @@ impl Site {
     /// All other data is fetched only while a browser requests it.
     #[must_use]
     pub fn start(cluster: Client, login: Login) -> Arc<Self> {
-        let (observer, history) = (Observer::new(&cluster), History::start(&cluster));
-        Arc::new(Self { cluster, login, observer, journal: Journal::default(), history })
+        Arc::new(Self {
+            observer: Observer::new(&cluster),
+            history: History::start(&cluster),
+            journal: Journal::default(),
+            backups: Backups::default(),
+            cluster,
+            login,
+        })
     }
 
     pub(crate) fn router(self: Arc<Self>) -> Router {
@@ -49,6 +57,8 @@ impl Site {
             .route("/api/overview", get(overview))
             .route("/api/inventory", get(inventory))
             .route("/api/space", get(space))
+            .route("/api/backups", get(backups))
+            .route("/api/group-names", get(group_names))
             .route("/api/journal", get(journal))
             .route("/api/history/{volume_id}/{after_ms}", get(history))
             .route("/api/actions", post(act))
@@ -166,6 +176,14 @@ async fn inventory(State(site): SiteState) -> Result<Json, Error> {
 
 async fn space(State(site): SiteState) -> Result<Json, Error> {
     site.observer.space().await.map(Json)
+}
+
+async fn backups(State(site): SiteState) -> Result<Json, Error> {
+    site.backups.get(site.login.controller()).await.map(Json)
+}
+
+async fn group_names(State(site): SiteState) -> Result<Json, Error> {
+    crate::backups::group_names(site.login.controller()).await.map(Json)
 }
 
 async fn journal(State(site): SiteState) -> Json {

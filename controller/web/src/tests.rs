@@ -54,6 +54,8 @@ async fn cluster_data_requires_the_token() {
         ("GET /Cargo.toml", 404, 404),
         ("GET /api/session", 401, 200),
         ("GET /api/journal", 401, 200),
+        ("GET /api/backups", 401, 200),
+        ("GET /api/group-names", 401, 200),
         ("GET /api/inventory", 401, 503),
         ("GET /api/space", 401, 503),
         ("GET /api/history/v/0", 401, 503),

@@ -2,6 +2,7 @@
 
 use axum::body::Bytes;
 use client::api::{Node, NodeState, Pool, Replica, Snapshot, Volume};
+use client::backup::{BASE_PREFIX, MANUAL};
 use core::cmp::Reverse;
 use health::{Condition, Health, Observation, Progress, Verdict, in_sync, label};
 use serde::Serialize;
@@ -76,7 +77,17 @@ fn task(progress: &Progress) -> Value {
 #[derive(Serialize)]
 struct Lists<'a> {
     volumes: Vec<Row<'a>>,
-    snapshots: Vec<&'a Snapshot>,
+    snapshots: Vec<SnapshotRow<'a>>,
+}
+
+#[derive(Serialize)]
+struct SnapshotRow<'a> {
+    #[serde(flatten)]
+    snapshot: &'a Snapshot,
+    /// The name that a user gave to the snapshot, or to what has taken it.
+    label: &'a str,
+    /// What the label is the name of; empty if it is the snapshot's own.
+    origin: &'static str,
 }
 
 #[derive(Serialize)]
@@ -115,7 +126,25 @@ pub fn inventory(volumes: &[Volume], snapshots: &[Snapshot], troubles: &Troubles
     let volumes = volumes.into_iter().map(|volume| row(volume, trouble(volume))).collect();
     let mut snapshots: Vec<&Snapshot> = snapshots.iter().collect();
     snapshots.sort_by_key(|snapshot| Reverse(snapshot.created_unix_ms));
-    to_json(&Lists { volumes, snapshots })
+    to_json(&Lists { volumes, snapshots: snapshots.into_iter().map(snapshot_row).collect() })
+}
+
+fn snapshot_row(snapshot: &Snapshot) -> SnapshotRow<'_> {
+    let group = snapshot.group_name.as_str();
+    let series = |prefix: &str| Some(group.strip_prefix(prefix)?.split_once('/')?.0);
+    let (label, origin) = if !snapshot.claim.is_empty() {
+        (snapshot.claim.as_str(), "VolumeSnapshot")
+    } else if let Some(owner) = series(BASE_PREFIX) {
+        let label = if owner.starts_with(MANUAL) { "manual backup" } else { owner };
+        (label, "kept for the next backup")
+    } else if let Some(schedule) = series("schedule/") {
+        (schedule, "SnapshotSchedule")
+    } else if !group.is_empty() {
+        (group, "group snapshot")
+    } else {
+        (snapshot.name.as_str(), "")
+    };
+    SnapshotRow { snapshot, label, origin }
 }
 
 fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
@@ -145,6 +174,26 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
     use client::api::StalledJob;
+
+    #[test]
+    fn snapshots_are_shown_under_the_names_that_users_gave() {
+        for (claim, group, label) in [
+            ("", "", "generated"),
+            ("shop/monday", "", "shop/monday"),
+            ("", "schedule/hourly/20260101-000000-0123abcd", "hourly"),
+            ("", "holdfast-backup/nightly/20260101-023000-0123abcd", "nightly"),
+            ("", "holdfast-backup/@0123abcd/20260101-120000.000001", "manual backup"),
+            ("", "before-upgrade", "before-upgrade"),
+        ] {
+            let snapshot = Snapshot {
+                name: "generated".into(),
+                claim: claim.into(),
+                group_name: group.into(),
+                ..Snapshot::default()
+            };
+            assert_eq!(snapshot_row(&snapshot).label, label);
+        }
+    }
 
     #[test]
     fn stalled_job_is_shown_in_the_overview_and_at_its_volume() {

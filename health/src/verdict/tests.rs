@@ -107,6 +107,21 @@ fn irreversible_advice_needs_certain_facts() {
 }
 
 #[test]
+fn volume_that_waits_for_its_mover_is_no_interrupted_restore() {
+    let temporary = crate::restores::temporary_claim("0b5f1c52-7c0e-4d0b-9f55-3f1f0d6f2a10");
+    for (claim, is_interrupted) in [(temporary.as_str(), false), ("restore-test", true)] {
+        let mut seen = healthy();
+        let volume = &mut seen.cluster.volumes[0];
+        volume.set_state(VolumeState::Populating);
+        volume.importing = true;
+        volume.claim = format!("shop/{claim}");
+        let reasons = assess(&seen).reasons;
+        let found = reasons.iter().any(|reason| reason.condition == Condition::ImportInterrupted);
+        assert_eq!(found, is_interrupted, "{claim}");
+    }
+}
+
+#[test]
 fn full_pool_names_its_contents() {
     let mut seen = healthy();
     report(&mut seen, 3).pools[0].free_bytes = 0;

@@ -4,6 +4,7 @@ use super::{Case, Finding, unschedulable, waits_for_stork};
 use crate::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
 use crate::kubernetes::{class_name, full_name, items, text};
 use crate::observation::size;
+use crate::restores::PROGRESS_ANNOTATION;
 use crate::{paths, table};
 use client::api::{Node, NodeState};
 use serde_json::Value;
@@ -35,6 +36,11 @@ impl Case<'_> {
                 return found;
             }
             messages.extend(unschedulable(pod));
+        }
+        if let Some(progress) = claim["metadata"]["annotations"][PROGRESS_ANNOTATION].as_str()
+            && !self.kubernetes.users(&name).any(|pod| unschedulable(pod).is_some())
+        {
+            return Finding::new(table::AWAITS_RESTORE, progress);
         }
         match Finding::of_messages(&messages) {
             // Only the error has the size of a source's data, or names a broken path or a constraint.

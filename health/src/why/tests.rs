@@ -191,6 +191,17 @@ fn manifests_for_portworx_are_understood() {
 }
 
 #[test]
+fn claim_that_waits_for_its_target_is_not_blamed_on_the_controller() {
+    let mut kubernetes = shop();
+    let mut waiting = claim("restored", "two", "");
+    let message = "cannot restore yet: the target is unreachable";
+    waiting["metadata"]["annotations"][crate::restores::PROGRESS_ANNOTATION] = json!(message);
+    kubernetes.objects.extend([waiting, pod("app", "", "Pending", "restored")]);
+    let found = why(&healthy(), &kubernetes, "app").unwrap().finding.unwrap();
+    assert!(found.facts.contains(message) && found.next.contains("Do not remove"), "{found:?}");
+}
+
+#[test]
 fn pause_that_has_ended_is_not_a_problem() {
     for (code, shown) in [(ErrorCode::IoPaused, false), (ErrorCode::FilesystemDamaged, true)] {
         let mut seen = healthy();

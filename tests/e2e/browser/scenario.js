@@ -115,11 +115,25 @@ async function acts(page) {
   await does(page, "Drain n3");
   await shows(page.getByRole("article", { name: "n3" }), "0 replicas");
 
-  await page.keyboard.press("5");
+  await page.keyboard.press("6");
   await shows(page, "administrator requested to drain the disk of node n3: the disk is empty");
   await shows(page, /administrator requested to create the volume queue.*exists/);
   for (const what of ["expand the volume to 512 MiB", "take the snapshot monday", "move a replica off node n", `create the volume ${ODD}`, "drain"]) {
     await shows(page, `administrator requested to ${what}`);
+  }
+}
+
+async function seesLongNamesOnALaptop(page) {
+  const long = "generated-".padEnd(89, "0123456789abcdef");
+  await holdfast("volume", "create", long, "--size", "64MiB");
+  await eventually(() => holdfast("snapshot", "create", long, "--volume", long));
+  await page.setViewportSize({ width: 1280, height: 800 });
+  for (const view of ["Volumes", "Snapshots", "Backups", "Events"]) {
+    await page.getByRole("link", { name: view, exact: true }).click();
+    await page.getByRole("link", { name: view, exact: true }).and(page.locator("[aria-current]")).waitFor();
+    await shows(page.getByRole("table"), long);
+    const hidden = await page.locator(".scrolls").evaluateAll((all) => all.map((table) => table.scrollWidth - table.clientWidth));
+    assert.equal(Math.max(...hidden), 0, `pixels of ${view} are off the screen`);
   }
 }
 
@@ -129,7 +143,7 @@ async function usesASmallDarkScreen(page) {
   await page.getByRole("button", { name: "Dark or light" }).click();
   assert.notEqual(await background(), light);
   await page.setViewportSize({ width: 375, height: 800 });
-  for (const key of "54321") {
+  for (const key of "654321") {
     await page.keyboard.press(key);
     assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), 375, `view ${key}`);
   }
@@ -156,7 +170,7 @@ withPage(async (page, where) => {
   page.on("load", () => loads++);
   page.on("pageerror", (error) => wrong.push(error));
   page.on("console", (message) => message.text().includes("Content Security Policy") && wrong.push(message.text()));
-  for (const step of [signsIn, seesANodeGoAndReturn, findsAVolumeAndItsLoadByKeyboard, acts, usesASmallDarkScreen, seesStaleDataMarked]) {
+  for (const step of [signsIn, seesANodeGoAndReturn, findsAVolumeAndItsLoadByKeyboard, acts, seesLongNamesOnALaptop, usesASmallDarkScreen, seesStaleDataMarked]) {
     console.log(`${process.uptime().toFixed(0)} s: ${step.name}`);
     await step(page, where).finally(() => assert.deepEqual(wrong, []));
   }

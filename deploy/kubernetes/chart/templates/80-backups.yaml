@@ -135,7 +135,9 @@ spec:
     storage: true
     schema:
       openAPIV3Schema:
-        description: The dataSourceRef of a claim that is restored from a backup of the same namespace.
+        description: >-
+          The dataSourceRef of a claim that is restored from a backup of the same namespace. A claim without a backup starts empty,
+          unless the source names another claim, a backup or a cluster.
         type: object
         required: [spec]
         properties:
@@ -146,6 +148,91 @@ spec:
               target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
               claim: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
               backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
+              cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backuprestores.holdfast.dev
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: BackupRestore, plural: backuprestores}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    additionalPrinterColumns:
+    - {name: Into, type: string, jsonPath: .spec.into}
+    - {name: Phase, type: string, jsonPath: .status.phase}
+    - {name: Message, type: string, jsonPath: .status.message}
+    - {name: Error, type: string, jsonPath: .status.error}
+    - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+    schema:
+      openAPIV3Schema:
+        description: Restores a claim once, into any namespace. A user who may create it can read all backups.
+        type: object
+        required: [spec]
+        properties:
+          spec:
+            type: object
+            required: [target, claim, into]
+            x-kubernetes-validations: [{rule: self == oldSelf, message: a restore cannot be changed; create another}]
+            properties:
+              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              claim: {type: string, pattern: "^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$", description: NAMESPACE/NAME of the claim that was backed up.}
+              backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
+              cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
+              into: {type: string, pattern: "^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$", description: NAMESPACE/NAME of the claim that gets the data.}
+              inPlace: {type: boolean, description: "If that claim exists, replace its volume. The old one is kept under another claim."}
+              storageClassName: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: Of a new claim. That of the original if absent.}
+          status: {type: object, x-kubernetes-preserve-unknown-fields: true}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: backuplistings.holdfast.dev
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  group: holdfast.dev
+  scope: Cluster
+  names: {kind: BackupListing, plural: backuplistings}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    additionalPrinterColumns:
+    - {name: Target, type: string, jsonPath: .target}
+    - {name: Claim, type: string, jsonPath: .claim}
+    - {name: Backups, type: integer, jsonPath: .count}
+    - {name: Newest, type: date, jsonPath: ".backups[0].time"}
+    - {name: ID, type: string, jsonPath: ".backups[0].id"}
+    schema:
+      openAPIV3Schema:
+        description: The backups of one claim in one target, for display. Changing or deleting this object does nothing to them.
+        type: object
+        properties:
+          target: {type: string}
+          claim: {type: string, description: "NAMESPACE/NAME, or the name of a volume that had no claim."}
+          count: {type: integer}
+          backups:
+            description: The newest 2,000, newest first.
+            type: array
+            items:
+              type: object
+              properties:
+                id: {type: string}
+                time: {type: string, description: When its snapshot was taken.}
+                sizeBytes: {type: integer, description: Of the volume.}
+                dataBytes: {type: integer, description: "What a restore writes, before compression and deduplication."}
+                schedule: {type: string}
+                cluster: {type: string}
+                verifiedTime: {type: string, description: All its data have been read from the target since then.}
+                misdated: {type: boolean, description: Its time contradicts its place in the order.}
+                damaged: {type: boolean, description: Some of its data are damaged or missing in the target.}
+                lostBlocks: {type: integer, description: Blocks of 4 KiB that no replica could read.}
 ---
 # The controllers run the schedules. A restore goes through a temporary claim.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -158,6 +245,20 @@ rules:
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
+- {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, watch]}
+- {apiGroups: [holdfast.dev], resources: [backuprestores/status], verbs: [patch]}
+- {apiGroups: [holdfast.dev], resources: [backuplistings], verbs: [list, create, patch, delete]}
+---
+# Bind this role to operators who may also back up and restore in the web UI. They can then change the retention of schedules, and
+# restore any claim into any namespace.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-backup-operator
+  labels: { {{- include "holdfast.labels" . }}}
+rules:
+- {apiGroups: [holdfast.dev], resources: [backupschedules], verbs: [patch]}
+- {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [create]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

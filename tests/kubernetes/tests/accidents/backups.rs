@@ -5,12 +5,14 @@ use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{TIMEOUT, poll};
+use std::thread;
 
 const NAME: &str = "holdfast-e2e-backups";
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../scripts/s3-server");
 const BACKUPS: &str = include_str!("../../../../examples/backup-schedule.yaml");
 const SNAPSHOTS: &str = include_str!("../../../../examples/snapshot-schedule.yaml");
 const RESTORE: &str = include_str!("../../../../examples/backup-restore.yaml");
+const OR_EMPTY: &str = include_str!("../../../../examples/backup-restore-or-empty.yaml");
 const CLASS: &str = include_str!("../../../../examples/storageclass-encrypted.yaml");
 const SECRET: &str = "---\n{apiVersion: v1, kind: Secret, metadata: {name: volume-key}, stringData: {passphrase: kept outside the cluster}}";
 const EXAMPLE_HOST: &str = "https://s3.example.org";
@@ -60,6 +62,33 @@ fn assert_has_rows(postgres: &Postgres, ordinal: u32, expected: &[u64]) {
     );
 }
 
+/// Applies the one manifest of the database, and runs `meanwhile` while its claim waits for the target.
+fn deploy<'a>(
+    cluster: &'a Fixture,
+    namespace: &'a Namespace,
+    meanwhile: impl FnOnce(),
+) -> Postgres<'a> {
+    let claim = OR_EMPTY.replace("replicated", "encrypted").replace("10Gi", "1Gi");
+    namespace.apply(&format!("{claim}{SECRET}")).unwrap();
+    let spec = Spec { class: "holdfast-encrypted", ..Spec::default() };
+    thread::scope(|scope| {
+        let started = scope.spawn(|| Postgres::start(cluster, namespace, &spec));
+        meanwhile();
+        started.join().unwrap().unwrap()
+    })
+}
+
+/// Waits until the claim of the database says why it waits, and checks that it has no volume.
+fn waits_because(cluster: &Fixture, cause: &str) {
+    shows(
+        cluster,
+        &format!("pvc/data-pg-0 -n {NAME} -o jsonpath={{.metadata.annotations}}"),
+        cause,
+    );
+    says(cluster, &format!("why pod/{NAME}/pg-0"), cause);
+    says(cluster, "status", "healthy: 3 of 3 nodes up, 0 volumes");
+}
+
 #[test]
 fn database_returns_from_a_scheduled_backup() {
     let Some(cluster) = lab("database_returns_from_a_scheduled_backup") else { return };
@@ -71,25 +100,28 @@ fn database_returns_from_a_scheduled_backup() {
     };
     let server = sh(cluster, &format!("{SERVER} minio s3"));
     let namespace = Namespace::new(cluster, NAME).unwrap();
-    namespace.apply(&format!("{CLASS}{SECRET}")).unwrap();
-    let spec = Spec { class: "holdfast-encrypted", ..Spec::default() };
-    let postgres = Postgres::start(cluster, &namespace, &spec).unwrap();
-    let ledger = Ledger::start(cluster, &namespace, &nodes[0]).unwrap();
-
     let backups = BACKUPS
         .replace(EXAMPLE_HOST, &host)
         .replace("7, keepWithin: 30d}", "1}\n  bandwidthLimit: 100Mi");
     let schedule = |line| namespace.apply(&backups.replace("30 2 * * *", line));
+    let (target, _) = backups.split_once("---").unwrap();
+    namespace.apply(&format!("{CLASS}---\n{target}")).unwrap();
+    let postgres = deploy(cluster, &namespace, || {
+        waits_because(cluster, "key: ");
+        schedule("30 2 * * *").unwrap();
+        shows(cluster, "backuptargets", "Secret offsite");
+        shows(cluster, "events -n default", "TestFailed");
+        says(cluster, "why nightly", "Secret offsite");
+        says(cluster, "status", "schedule nightly fails");
+        documented("Schedule backups");
+    });
+    shows(cluster, &format!("events -n {NAME}"), "StartedEmpty");
+    let ledger = Ledger::start(cluster, &namespace, &nodes[0]).unwrap();
+
     assert!(format!("{:#}", schedule("nightly").unwrap_err()).contains("spec.schedule"));
     schedule("0 25 * * *").unwrap();
     shows(cluster, "backupschedules", "spec.schedule");
     says(cluster, "status", "BACKUP OVERDUE");
-    schedule("30 2 * * *").unwrap();
-    shows(cluster, "backuptargets", "Secret offsite");
-    shows(cluster, "events -n default", "TestFailed");
-    says(cluster, "why nightly", "Secret offsite");
-    says(cluster, "status", "schedule nightly fails");
-    documented("Schedule backups");
     namespace.apply(&SNAPSHOTS.replace("\"0 ", "\"* ").replace("24", "1")).unwrap();
     schedule("* * * * *").unwrap();
     shows(cluster, "backupschedules -o yaml", "lastSuccessTime");
@@ -107,7 +139,8 @@ fn database_returns_from_a_scheduled_backup() {
         r#"--json snapshot list | jq -c 'map(.name | split("/")[0]) | sort'"#,
         r#"["holdfast-backup","schedule"]"#,
     );
-    kubectl(cluster, r#"patch backupschedule/nightly --type=merge -p {"spec":{"suspend":true}}"#);
+    // The next run is due on a leap day.
+    schedule("0 0 29 2 *").unwrap();
     let taken: f64 = sh(cluster, &format!("{list} | jq '.[-1].unix_ms / 1000'")).parse().unwrap();
     let rows = Vec::from_iter(
         ledger.record().unwrap().acknowledged.iter().filter(|row| row.at < taken).map(|row| row.n),
@@ -119,7 +152,7 @@ fn database_returns_from_a_scheduled_backup() {
         .replace("10Gi", "2Gi");
     namespace.apply(&restore.replace("data-pg-0", "typo")).unwrap();
     kubectl(cluster, &format!("scale statefulset/pg -n {NAME} --replicas=2"));
-    shows(cluster, &format!("events -n {NAME}"), "the target has none");
+    shows(cluster, &format!("events -n {NAME}"), "RestoreFailed");
     namespace.apply(&restore).unwrap();
     postgres.ready(1).unwrap();
     assert_has_rows(&postgres, 1, &rows);
@@ -128,22 +161,36 @@ fn database_returns_from_a_scheduled_backup() {
         poll(TIMEOUT, || (claims() == 2).then_some(())).is_some(),
         "the temporary claim remains"
     );
+    kubectl(cluster, &format!("label pvc/data-pg-1 -n {NAME} app=pg"));
+    sh(cluster, &format!("holdfast backup create {NAME}/data-pg-1"));
 
-    nodes.iter().for_each(|node| {
-        at_next_boot(cluster, node, &format!("{REINSTALL}; rm /var/lib/holdfast/pool"))
-    });
+    for node in &nodes {
+        at_next_boot(cluster, node, &format!("{REINSTALL}; rm /var/lib/holdfast/pool"));
+    }
     on_all(cluster, "crash", &nodes);
     sh(cluster, &format!("kill -9 {server}"));
     cluster.fault("new-control-plane", "all").unwrap();
     on_all(cluster, "boot", &nodes);
-    let server = sh(cluster, &format!("{SERVER} minio s3"));
     says(cluster, "status", "healthy: 3 of 3 nodes up, 0 volumes");
     says(cluster, "events", "UpgradeFinalized");
 
+    // The same manifests as in the first deployment, while S3 is still away.
+    kubectl(cluster, &format!("create namespace {NAME}"));
+    namespace.apply(&format!("{CLASS}---\n{target}")).unwrap();
+    let secret = lab::runbook::block("Schedule backups", 0).unwrap();
+    sh(cluster, &secret[secret.find("kubectl create secret").unwrap()..]);
+    let mut server = String::new();
+    let postgres = deploy(cluster, &namespace, || {
+        waits_because(cluster, "unreachable");
+        server = sh(cluster, &format!("{SERVER} minio s3"));
+    });
+    assert_has_rows(&postgres, 0, &rows);
+
     println!("{}", documented("Restore"));
-    shows(cluster, &format!("pvc -n {NAME} -l app=pg"), "Bound");
-    namespace.apply(SECRET).unwrap();
-    assert_has_rows(&Postgres::start(cluster, &namespace, &spec).unwrap(), 0, &rows);
+    shows(cluster, &format!("pvc -n {NAME} -l app=pg"), "data-pg-1");
+    kubectl(cluster, &format!("scale statefulset/pg -n {NAME} --replicas=2"));
+    postgres.ready(1).unwrap();
+    assert_has_rows(&postgres, 1, &rows);
     sh(cluster, &format!("kill -9 {server}"));
 
     back_up_to_a_directory(cluster, &namespace);

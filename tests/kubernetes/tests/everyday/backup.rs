@@ -128,10 +128,7 @@ fn group_snapshot_and_changed_blocks_pass_the_verifier() {
 
     kubectl(&["delete", "volumegroupsnapshot/before-upgrade", "volumesnapshot/pg-monday"]).unwrap();
     let node = cluster.nodes().unwrap().remove(0);
-    let gone = poll(TIMEOUT, || {
-        let left = cluster.holdfast(&node, &["snapshot", "list"]).ok()?;
-        left.as_array()?.iter().all(|it| it["group_id"] == "").then_some(())
-    });
+    let gone = poll(TIMEOUT, || groups(&cluster, &node).is_empty().then_some(()));
     gone.expect("the group is deleted on the nodes as well");
     cluster.kubectl(&["delete", "clusterrole,clusterrolebinding", NAME]).unwrap();
     schedule_takes_the_pods_claims_together(&cluster, &namespace, &node);
@@ -153,11 +150,22 @@ fn schedule_takes_the_pods_claims_together(cluster: &Fixture, namespace: &Namesp
         ])
         .unwrap();
     cluster.kubectl(&["delete", "snapshotschedule/hourly"]).unwrap();
-    let all = cluster.holdfast(node, &["snapshot", "list"]).unwrap();
-    let groups = all.as_array().unwrap().iter().filter_map(|it| it["group_id"].as_str());
-    let groups = Vec::from_iter(groups.filter(|id| !id.is_empty()));
-    assert_eq!(groups, [groups[0]; 2]);
-    cluster.holdfast(node, &["snapshot", "delete", "--group", groups[0]]).unwrap();
+    let groups = groups(cluster, node);
+    assert_eq!(groups, [groups[0].as_str(); 2]);
+    cluster.holdfast(node, &["snapshot", "delete", "--group", &groups[0]]).unwrap();
+}
+
+/// The group id of each group snapshot of this scenario's claims. Other scenarios have theirs.
+fn groups(cluster: &Fixture, node: &str) -> Vec<String> {
+    let volumes = ["data", "wal"].map(|claim| json!(cluster.volume(NAME, claim).unwrap()));
+    let all = poll(TIMEOUT, || cluster.holdfast(node, &["snapshot", "list"]).ok()).unwrap();
+    let mut groups = Vec::new();
+    for snapshot in all.as_array().unwrap() {
+        if volumes.contains(&snapshot["volume_id"]) && snapshot["group_id"] != "" {
+            groups.push(snapshot["group_id"].as_str().unwrap().to_owned());
+        }
+    }
+    groups
 }
 
 /// Waits for a status of `object` that is `wanted`.
@@ -171,8 +179,11 @@ fn status_of(cluster: &Fixture, object: &str, wanted: impl Fn(&Value) -> bool) -
 
 /// Evicts the running mover of a backup, as `kubectl drain` does, and waits for the next one.
 fn evict_mover(cluster: &Fixture) {
+    let target = cluster.get(&["backuptarget", NAME]).unwrap();
+    let ours = format!("-lholdfast.dev/target={}", target["metadata"]["uid"].as_str().unwrap());
     let running = || {
-        let pods = cluster.get(&["pods", "-n", SYSTEM, "--field-selector=status.phase=Running"]);
+        let pods =
+            cluster.get(&["pods", "-n", SYSTEM, &ours, "--field-selector=status.phase=Running"]);
         let pods = pods.unwrap();
         let names =
             pods["items"].as_array()?.iter().filter_map(|pod| pod["metadata"]["name"].as_str());
@@ -190,11 +201,7 @@ fn backup_outlives_its_mover_and_is_verified(cluster: &Fixture, namespace: &Name
     let target = format!("backuptarget/{NAME}");
     let schedule = format!("backupschedule/{NAME}");
     let request = |object: &str| cluster.kubectl(&["annotate", object, "holdfast.dev/run-now=1"]);
-    let snapshots = || {
-        let all = cluster.holdfast(node, &["snapshot", "list"]).unwrap();
-        let ours = all.as_array().unwrap().iter().filter(|snapshot| snapshot["group_id"] != "");
-        Vec::from_iter(ours.map(|snapshot| snapshot["group_id"].clone()))
-    };
+    let snapshots = || groups(cluster, node);
     let target_objects = TARGET.replace("NAME", NAME);
     cluster.kubectl_with(&["apply", "-n", SYSTEM, "-f", "-"], &target_objects).unwrap();
     status_of(cluster, &target, |status| status["state"] == "Ready");

@@ -6,6 +6,7 @@ mod lifecycle;
 mod migration;
 mod operator;
 mod placement;
+mod restore;
 mod snapshots;
 mod topology;
 mod web;

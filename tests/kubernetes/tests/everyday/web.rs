@@ -12,31 +12,36 @@ use std::process::{Child, Command, Stdio};
 const NAME: &str = "holdfast-e2e-web";
 
 /// A user of the web UI, with a bearer token.
-struct User<'a>(&'a Fixture, String);
+pub struct User<'a>(&'a Fixture, String);
 
 impl<'a> User<'a> {
     /// Creates a service account named `role` and binds the ClusterRole `role` to it.
-    fn with_role(cluster: &'a Fixture, namespace: &Namespace, role: &str) -> Self {
+    pub fn with_role(cluster: &'a Fixture, namespace: &Namespace, role: &str) -> Self {
+        let name = &namespace.name;
+        Self::bind(cluster, namespace, role, role);
+        cluster.kubectl(&["create", "serviceaccount", role, "-n", name]).unwrap();
+        let token = cluster.kubectl(&["create", "token", role, "-n", name]).unwrap();
+        Self(cluster, token.trim().into())
+    }
+
+    /// Binds the ClusterRole `role` to a service account.
+    pub fn bind(cluster: &Fixture, namespace: &Namespace, account: &str, role: &str) {
+        let name = &namespace.name;
         let binding = json!({
             "apiVersion": "rbac.authorization.k8s.io/v1",
             "kind": "ClusterRoleBinding",
-            "metadata": owned_by_namespace(cluster, &format!("e2e-web-{role}")),
+            "metadata": owned_by_namespace(cluster, name, &format!("{name}-{role}")),
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role},
-            "subjects": [{"kind": "ServiceAccount", "name": role, "namespace": NAME}],
+            "subjects": [{"kind": "ServiceAccount", "name": account, "namespace": name}],
         });
         namespace.apply(&binding.to_string()).unwrap();
-        cluster.kubectl(&["create", "serviceaccount", role, "-n", NAME]).unwrap();
-        Self(
-            cluster,
-            cluster.kubectl(&["create", "token", role, "-n", NAME]).unwrap().trim().into(),
-        )
     }
 
-    fn get(&self, path: &str) -> (u16, Value) {
+    pub fn get(&self, path: &str) -> (u16, Value) {
         self.request(path, &[])
     }
 
-    fn act(&self, action: &Value, expected: u16) -> Value {
+    pub fn act(&self, action: &Value, expected: u16) -> Value {
         let (status, answer) = self.request("actions", &["--data", &action.to_string()]);
         assert_eq!(status, expected, "{action}: {answer}");
         answer
@@ -76,9 +81,9 @@ impl<'a> User<'a> {
 }
 
 /// Returns metadata for a cluster-scoped object that is deleted with the test's namespace.
-fn owned_by_namespace(cluster: &Fixture, name: &str) -> Value {
-    let uid = &cluster.get(&["namespace", NAME]).unwrap()["metadata"]["uid"];
-    json!({"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Namespace", "name": NAME, "uid": uid}]})
+fn owned_by_namespace(cluster: &Fixture, namespace: &str, name: &str) -> Value {
+    let uid = &cluster.get(&["namespace", namespace]).unwrap()["metadata"]["uid"];
+    json!({"name": name, "ownerReferences": [{"apiVersion": "v1", "kind": "Namespace", "name": namespace, "uid": uid}]})
 }
 
 #[test]
@@ -91,7 +96,7 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
     let without_claims = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRole",
-        "metadata": owned_by_namespace(&cluster, "e2e-mover"),
+        "metadata": owned_by_namespace(&cluster, NAME, "e2e-mover"),
         "rules": [{"apiGroups": ["holdfast.dev"], "resources": ["clusters"], "verbs": ["operate"]}],
     });
     namespace.apply(&without_claims.to_string()).unwrap();
@@ -141,4 +146,11 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
     cluster
         .kubectl(&["wait", "volumesnapshot/monday", "-n", NAME, ready, KUBECTL_TIMEOUT])
         .unwrap();
+    let is_named = poll(TIMEOUT, || {
+        viewer.get("overview");
+        let inventory = viewer.get("inventory").1;
+        let mut snapshots = inventory["snapshots"].as_array()?.iter();
+        snapshots.any(|snapshot| snapshot["label"] == format!("{NAME}/monday")).then_some(())
+    });
+    is_named.expect("the page shows the name of the VolumeSnapshot");
 }

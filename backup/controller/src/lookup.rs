@@ -1,0 +1,130 @@
+//! Asks a target for the backup that a restore would take, before any volume is created for it.
+
+use crate::api::{Api, Error, Result, name};
+use crate::claims::created;
+use crate::mover::{Movers, State, Task};
+use client::api::ClusterView;
+use client::backup::EXIT_NO_BACKUP;
+use health::kubernetes::text;
+use jiff::Timestamp;
+use serde_json::Value;
+
+/// With the value "true", an administrator says that a directory is empty because it is new.
+const NEW_ANNOTATION: &str = "holdfast.dev/new";
+/// A failed lookup is repeated after a quarter of the time that it has been wanted, within these limits.
+const RETRY_SECONDS: core::ops::RangeInclusive<i64> = 15..=300;
+
+/// Selects one backup.
+pub struct Selection<'a> {
+    /// `namespace/name`. The mover considers no backup of another claim.
+    pub claim: String,
+    pub backup: Option<&'a str>,
+    pub cluster: Option<&'a str>,
+}
+
+impl Selection<'_> {
+    /// The mover's command line, without a volume.
+    pub async fn arguments(&self, api: &Api) -> Result<Vec<String>> {
+        let own_cluster = api.cluster.view_cluster(ClusterView::Members).await?.cluster_id;
+        let mut arguments = vec![
+            "download".to_owned(),
+            format!("--claim={}", self.claim),
+            format!("--own-cluster={own_cluster}"),
+        ];
+        if let Some(backup) = self.backup {
+            arguments.push(format!("--backup={backup}"));
+        }
+        if let Some(cluster) = self.cluster {
+            arguments.push(format!("--cluster={cluster}"));
+        }
+        Ok(arguments)
+    }
+}
+
+pub enum Lookup {
+    Running,
+    /// The backup, as `holdfast backup list --json` shows it, unless the Job's log cannot be read.
+    Found(Result<Value>),
+    /// The target was read, and has none. Carries the mover's message.
+    NoBackup(String),
+}
+
+/// Starts or continues the lookup for `owner`, a claim or a BackupRestore.
+///
+/// # Errors
+/// [`Error::Failed`] while it is not known whether the target has such a backup.
+pub async fn look_up(
+    api: &Api,
+    movers: &mut Movers<'_>,
+    owner: &Value,
+    target: &Value,
+    selection: &Selection<'_>,
+) -> Result<Lookup> {
+    let mut arguments = selection.arguments(api).await?;
+    let may_lack_repository = may_lack_repository(target);
+    if !may_lack_repository {
+        arguments.push("--expect-repository".into());
+    }
+    let key = format!("{} {arguments:?}", text(owner, "/metadata/uid"));
+    let waited = Timestamp::now().as_second() - created(owner).as_second();
+    let retry_seconds = (waited / 4).clamp(*RETRY_SECONDS.start(), *RETRY_SECONDS.end());
+    let task =
+        Task::new("lookup", &key, target, None).briefly().repeated_after(retry_seconds as u32);
+    match movers.state(&task).await {
+        Ok(State::Absent) => movers.start(&task, arguments).await.map(|()| Lookup::Running),
+        Ok(State::Running) => Ok(Lookup::Running),
+        Ok(State::Succeeded) => Ok(Lookup::Found(movers.output(&task).await)),
+        Err(Error::Failed(message)) => {
+            if movers.exit_status(&task).await? == Some(EXIT_NO_BACKUP) {
+                Ok(Lookup::NoBackup(message))
+            } else if !may_lack_repository && !has_had_repository(target) {
+                Err(Error::Failed(format!(
+                    "{message}; if the directory is new, run `kubectl annotate backuptarget {} {NEW_ANNOTATION}=true`",
+                    name(target)
+                )))
+            } else {
+                Err(Error::Failed(message))
+            }
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether a target without a repository is new, rather than emptied or unmounted.
+///
+/// A bucket that answers is the real one, but a share that is not mounted looks like a new directory.
+fn may_lack_repository(target: &Value) -> bool {
+    let is_declared_new = target["metadata"]["annotations"][NEW_ANNOTATION] == "true";
+    !has_had_repository(target) && (target["spec"]["url"].is_string() || is_declared_new)
+}
+
+/// An earlier spec counts too, because the change may have been a mistake.
+fn has_had_repository(target: &Value) -> bool {
+    target["status"]["initializedGeneration"].as_i64() > Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn missing_repository_counts_as_no_backup_only_in_a_new_target() {
+        let bucket = json!({ "url": "s3://backups" });
+        let share = json!({ "directory": { "nfs": {} } });
+        let used = json!({ "initializedGeneration": 1 });
+        for (spec, status, annotation, expected) in [
+            (&bucket, &Value::Null, "", true),
+            (&bucket, &json!({ "initializedGeneration": 0 }), "", true),
+            (&bucket, &used, "", false),
+            (&share, &Value::Null, "", false),
+            (&share, &Value::Null, "true", true),
+            (&share, &used, "true", false),
+        ] {
+            let metadata =
+                json!({ "generation": 2, "annotations": { NEW_ANNOTATION: annotation } });
+            let target = json!({ "metadata": metadata, "spec": spec, "status": status });
+            assert_eq!(may_lack_repository(&target), expected, "{target}");
+        }
+    }
+}

@@ -40,7 +40,7 @@ impl Disk {
     }
 
     /// Speaks NBD with one client until it disconnects. A request that fails is answered with an error,
-    /// and its cause is logged.
+    /// and its cause is logged. `connection` must not buffer writes.
     ///
     /// # Errors
     /// If the connection fails, or the client breaks the protocol.

@@ -1,12 +1,30 @@
 //! One NBD connection, with one request at a time and simple replies
 //! (<https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md>).
 //!
-//! The crate `nbd` does the handshake. Its transmission phase is not used, because it answers a read
-//! before it has all the data, and so has to close the connection at a damaged block.
+//! The server of the crate `nbd` does not suit: it closes the connection at a damaged block, because it
+//! answers a read before it has all the data, and QEMU does not find its export
+//! (findings/nbd-export-list.sh).
 
 use super::overlay::{Failure, Overlay};
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+const OPTION_MAGIC: &[u8; 8] = b"IHAVEOPT";
+const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
+const FIXED_NEWSTYLE: u16 = 1;
+const MAX_OPTION_LENGTH: usize = 64 << 10;
+
+const OPTION_EXPORT_NAME: u32 = 1;
+const OPTION_INFO: u32 = 6;
+const OPTION_GO: u32 = 7;
+
+const REPLY_ACK: u32 = 1;
+const REPLY_INFO: u32 = 3;
+const REPLY_UNSUPPORTED: u32 = (1 << 31) + 1;
+const INFO_EXPORT: u16 = 0;
+
+const HAS_FLAGS: u16 = 1;
+const SEND_FLUSH: u16 = 1 << 2;
 
 const REQUEST_MAGIC: u32 = 0x2560_9513;
 const REPLY_MAGIC: u32 = 0x6744_6698;
@@ -31,8 +49,7 @@ struct Request {
 
 pub fn serve(mut connection: impl Read + Write, overlay: &Mutex<Overlay>) -> io::Result<()> {
     let size = lock(overlay).size_bytes();
-    let export = ::nbd::Export::<()> { size, send_flush: true, ..Default::default() };
-    ::nbd::server::handshake(&mut connection, |_name| Ok(export))?;
+    handshake(&mut connection, size)?;
     loop {
         let request = Request::receive(&mut connection)?;
         let result = match request.command {
@@ -61,8 +78,45 @@ pub fn serve(mut connection: impl Read + Write, overlay: &Mutex<Overlay>) -> io:
         let header = [&REPLY_MAGIC.to_be_bytes()[..], &errno.to_be_bytes(), &request.cookie];
         connection.write_all(&header.concat())?;
         connection.write_all(&data)?;
-        connection.flush()?;
     }
+}
+
+/// There is one export, which has any name. `size` is in bytes.
+fn handshake(connection: &mut (impl Read + Write), size: u64) -> io::Result<()> {
+    let export = [&size.to_be_bytes()[..], &(HAS_FLAGS | SEND_FLUSH).to_be_bytes()].concat();
+    connection
+        .write_all(&[&b"NBDMAGIC"[..], OPTION_MAGIC, &FIXED_NEWSTYLE.to_be_bytes()].concat())?;
+    let _client_flags: [u8; 4] = field(connection)?;
+    loop {
+        let magic = field(connection)?;
+        let option = u32::from_be_bytes(field(connection)?);
+        let length = u32::from_be_bytes(field(connection)?) as usize;
+        if magic != *OPTION_MAGIC || length > MAX_OPTION_LENGTH {
+            return Err(io::Error::new(ErrorKind::InvalidData, "not an NBD option"));
+        }
+        connection.read_exact(&mut vec![0; length])?;
+        match option {
+            OPTION_EXPORT_NAME => {
+                let reserved = [0; 124];
+                return connection.write_all(&[&export[..], &reserved].concat());
+            }
+            OPTION_INFO | OPTION_GO => {
+                let info = [&INFO_EXPORT.to_be_bytes()[..], &export].concat();
+                connection.write_all(&option_reply(option, REPLY_INFO, &info))?;
+                connection.write_all(&option_reply(option, REPLY_ACK, &[]))?;
+                if option == OPTION_GO {
+                    return Ok(());
+                }
+            }
+            _ => connection.write_all(&option_reply(option, REPLY_UNSUPPORTED, &[]))?,
+        }
+    }
+}
+
+fn option_reply(option: u32, kind: u32, data: &[u8]) -> Vec<u8> {
+    let magic = OPTION_REPLY_MAGIC.to_be_bytes();
+    let length = (data.len() as u32).to_be_bytes();
+    [&magic[..], &option.to_be_bytes(), &kind.to_be_bytes(), &length, data].concat()
 }
 
 fn lock(overlay: &Mutex<Overlay>) -> MutexGuard<'_, Overlay> {

@@ -26,8 +26,11 @@ fn round_trip(site: &Site) {
 async fn s3_servers_store_backups_that_restic_restores() {
     let mut site = Site::new(32).await;
     site.write(0, 20);
-    let servers =
-        [("seaweedfs", S3), ("rclone", S3), ("minio", "s3:http://127.0.0.1:9000/backups")];
+    let servers = [
+        ("seaweedfs", S3),
+        ("rclone", "s3:http://127.0.0.1:9000/backups/other"),
+        ("minio", "s3:http://127.0.0.1:9000/backups"),
+    ];
     for (kind, target) in servers {
         let server = site.sh(&format!("s3-server {kind} {kind}"));
         site.target = target;
@@ -105,7 +108,8 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
     assert_eq!(site.backup("list db").len(), 1);
 
     let mut running = site.spawn("create db --full --bandwidth-limit 1Ki");
-    site.sh("until ls target/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done; restic unlock; ls target/locks/*");
+    site.sh("until ls target/locks | grep -qx '[0-9a-f]*'; do ((SECONDS < 300)); sleep 0.1; done
+             restic unlock; ls target/locks/*");
     running.kill().unwrap();
     assert_eq!(running.wait().unwrap().signal(), Some(9), "`restic unlock` has not ended it");
 

@@ -51,7 +51,7 @@ impl Repository {
         suspects.extend(inventory.broken());
         let mut damaged = Packs::new();
         for pack in suspects {
-            // Whoever can add to the target can write a note.
+            // Any credentials that can add to the target can write a note.
             if backend.is_intact(FileType::Pack, &pack)? {
                 damage::forget(&self.target, &pack)?;
             } else if inventory.indexed.contains_key(&pack) || inventory.present.contains_key(&pack)

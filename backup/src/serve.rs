@@ -1,5 +1,5 @@
-//! Serves a backup as a disk, without restoring it. It must never write to the target, and never return
-//! zeros for data that it cannot read.
+//! Serves a backup as a disk, without restoring it. It must never change the backup, and never return
+//! zeros for data that it cannot read. It writes to the target only to record damage that it has found.
 //!
 //! ```text
 //! NBD client ──▶ nbd ──▶ Overlay (writes, in memory) ──▶ Image (the backup, fetched by the MiB)

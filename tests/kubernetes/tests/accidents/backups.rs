@@ -107,7 +107,7 @@ fn database_returns_from_a_scheduled_backup() {
     let (target, _) = backups.split_once("---").unwrap();
     namespace.apply(&format!("{CLASS}---\n{target}")).unwrap();
     let postgres = deploy(cluster, &namespace, || {
-        waits_because(cluster, "key: ");
+        waits_because(cluster, "Secret");
         schedule("30 2 * * *").unwrap();
         shows(cluster, "backuptargets", "Secret offsite");
         shows(cluster, "events -n default", "TestFailed");
@@ -141,6 +141,8 @@ fn database_returns_from_a_scheduled_backup() {
     );
     // The next run is due on a leap day.
     schedule("0 0 29 2 *").unwrap();
+    shows(cluster, "backupschedule/nightly -o jsonpath={.status.nextTime}", "-02-29");
+    shows(cluster, "backupschedule/nightly -o jsonpath={.status.state}", "Idle");
     let taken: f64 = sh(cluster, &format!("{list} | jq '.[-1].unix_ms / 1000'")).parse().unwrap();
     let rows = Vec::from_iter(
         ledger.record().unwrap().acknowledged.iter().filter(|row| row.at < taken).map(|row| row.n),

@@ -80,7 +80,8 @@ fn a_repair_keeps_every_intact_chunk() {
 
 #[test]
 fn no_backup_relies_on_damage_that_anything_has_found() {
-    let finders: [(&str, fn(&Fixture)); 3] = [
+    type Finder = fn(&Fixture);
+    let finders: [(&str, Finder); 3] = [
         ("a check", |fixture| drop(fixture.problems(Depth::Full))),
         ("a restore", |fixture| drop(fixture.contents())),
         ("a verification", |fixture| drop(fixture.verify())),

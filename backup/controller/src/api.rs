@@ -4,7 +4,12 @@ use client::api::ClusterView;
 use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
 use core::time::Duration;
 use health::kubernetes::text;
-use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
+use jiff::Timestamp;
+use jiff::fmt::rfc2822::DateTimeParser;
+use k8s::{EventSpec, EventTarget};
+use kube::api::{
+    DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams, Preconditions,
+};
 use kube::core::Request;
 use serde_json::{Value, json};
 use thiserror::Error;
@@ -67,9 +72,62 @@ impl Api {
     }
 
     pub async fn list(&self, path: &str, labels: &str) -> Result<Vec<Value>> {
-        let mut list =
-            self.send(Request::new(path).list(&ListParams::default().labels(labels))).await?;
+        self.list_with(path, &ListParams::default().labels(labels)).await
+    }
+
+    pub async fn list_by_fields(&self, path: &str, fields: &str) -> Result<Vec<Value>> {
+        self.list_with(path, &ListParams::default().fields(fields)).await
+    }
+
+    async fn list_with(&self, path: &str, parameters: &ListParams) -> Result<Vec<Value>> {
+        let mut list = self.send(Request::new(path).list(parameters)).await?;
         Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
+    }
+
+    /// The time by the API server's clock, in whole seconds. Controllers that each used their own
+    /// would keep starting runs while their clocks differ.
+    pub async fn now(&self) -> Result<Timestamp> {
+        let mut request = http::Request::new(kube::client::Body::empty());
+        *request.uri_mut() = http::Uri::from_static("/version");
+        let response = tokio::time::timeout(CALL_TIMEOUT, self.kubernetes.client().send(request))
+            .await?
+            .map_err(|error| Error::Kubernetes(error.into()))?;
+        let date = response.headers().get(http::header::DATE);
+        let time = date.and_then(|date| DateTimeParser::new().parse_timestamp(date).ok());
+        Ok(time.unwrap_or_else(Timestamp::now))
+    }
+
+    /// Records an Event about a claim or one of our own objects. A failure is only logged.
+    pub async fn emit(
+        &self,
+        kind: &'static str,
+        object: &Value,
+        reason: &'static str,
+        message: String,
+        warning: bool,
+    ) {
+        let uid = text(object, "/metadata/uid").into();
+        let subject = match namespace(object) {
+            "" => EventTarget::Custom { kind, name: name(object).into(), uid },
+            namespace => EventTarget::Claim(namespace.into(), name(object).into(), uid),
+        };
+        let event = EventSpec { subject, reason: reason.into(), text: message, warning };
+        if let Err(error) = self.kubernetes.emit(&event, &self.here, Timestamp::now()).await {
+            tracing::warn!(%error, "cannot emit an Event");
+        }
+    }
+
+    /// The log of a pod with one container, or its last `lines`.
+    pub async fn log(&self, pod: &Value, lines: Option<i64>) -> Result<String> {
+        let parameters = LogParams { tail_lines: lines, ..LogParams::default() };
+        let pods = Request::new(within(namespace(pod), "pods"));
+        let call = async {
+            let request = pods.logs(name(pod), &parameters);
+            self.kubernetes.client().request_text(request.map_err(kube::Error::BuildRequest)?).await
+        };
+        tokio::time::timeout(CALL_TIMEOUT, call)
+            .await?
+            .map_err(|error| Error::Kubernetes(error.into()))
     }
 
     pub async fn get(&self, path: &str, name: &str) -> Result<Option<Value>> {
@@ -98,12 +156,12 @@ impl Api {
             .map(drop)
     }
 
+    /// Fails with status 409 if another object has taken its name.
     pub async fn delete(&self, path: &str, object: &Value) -> Result<()> {
-        unless(
-            404,
-            self.send(Request::new(path).delete(name(object), &DeleteParams::background())).await,
-        )
-        .map(drop)
+        let uid = Some(text(object, "/metadata/uid").to_owned());
+        let parameters =
+            DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
+        unless(404, self.send(Request::new(path).delete(name(object), &parameters)).await).map(drop)
     }
 
     /// The BackupTarget that `object` names, once the cluster can use it.

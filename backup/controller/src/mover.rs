@@ -1,11 +1,14 @@
 //! The Jobs that run the data mover.
 
-use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, owned_by, revision, within};
-use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES};
+use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, namespace, owned_by, revision, within};
+use crate::claims::created;
+use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
+use core::fmt::Display;
 use core::time::Duration;
 use health::kubernetes::{is_condition_true, items, text};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -22,6 +25,12 @@ const DEADLINE_SECONDS: u64 = 86_400;
 const MIN_READ_RATE: u64 = 5 << 20;
 /// A Job whose pod has not started for this long is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
+/// For a test of a target. It leaves time to report a pod that does not start.
+const BRIEF_DEADLINE_SECONDS: u64 = 900;
+/// Progress is not worth waiting for a node that is down.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
+/// Has the UID of the target on a mover's pod.
+const TARGET_LABEL: &str = "holdfast.dev/target";
 
 /// One run of the data mover.
 pub struct Task<'a> {
@@ -30,6 +39,8 @@ pub struct Task<'a> {
     /// Of its certificate; `None` if it needs no cluster.
     subject: Option<Subject>,
     deadline_seconds: u64,
+    retries: u32,
+    kept_seconds: u32,
 }
 
 impl<'a> Task<'a> {
@@ -41,7 +52,19 @@ impl<'a> Task<'a> {
             target,
             subject,
             deadline_seconds: DEADLINE_SECONDS,
+            retries: RETRIES,
+            kept_seconds: KEPT_SECONDS,
         }
+    }
+
+    /// Makes one short attempt, so that a failure is known soon.
+    pub fn briefly(self) -> Self {
+        Self { deadline_seconds: BRIEF_DEADLINE_SECONDS, retries: 0, ..self }
+    }
+
+    /// Has the finished Job deleted after `seconds`, so that it runs again if it is still wanted.
+    pub fn repeated_after(self, seconds: u32) -> Self {
+        Self { kept_seconds: seconds, ..self }
     }
 
     /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
@@ -88,39 +111,69 @@ impl<'a> Movers<'a> {
         } else if job["status"]["ready"] == 1 {
             return Ok(State::Running);
         }
-        let pods = self
-            .api
-            .list(&within(&self.api.namespace, "pods"), &format!("job-name={}", task.name))
-            .await?;
-        let pod = pods.iter().max_by_key(|it| crate::claims::created(it));
+        let pod = self.last_pod(task).await?;
         if is_condition_true(job, "Failed") {
-            let log = pod
-                .map_or("", |it| text(it, "/status/containerStatuses/0/state/terminated/message"));
-            let message = log
-                .rsplit_once("holdfast: ")
-                .map_or("the data mover was killed", |(_, last)| last.trim());
-            let code = pod
-                .and_then(|it| it.pointer("/status/containerStatuses/0/state/terminated/exitCode"));
-            let error = if code == Some(&json!(EXIT_MISSED_CHANGES)) {
-                Error::Suspicious
-            } else {
-                Error::Failed
-            };
-            return Err(error(format!("{message} (Job {})", task.name)));
+            return Err(failure(job, &pod, task.target));
         }
-        if pod.is_none_or(|it| it["status"]["phase"] == "Pending") {
+        if pod.is_null() || pod["status"]["phase"] == "Pending" {
             self.certify(task, job).await?;
-            if crate::claims::created(pod.unwrap_or(job)) + START_TIMEOUT < jiff::Timestamp::now() {
-                return Err(Error::Failed(format!(
-                    "the pod of Job {} does not start; see the Events in {}",
-                    task.name, self.api.namespace
-                )));
+            let refusals = if pod.is_null() { self.refusals(job).await? } else { Vec::new() };
+            if let Some(cause) = why_not_started(job, &pod, &refusals, Timestamp::now()) {
+                let job = &task.name;
+                return Err(Error::Failed(format!("the pod of Job {job} does not start: {cause}")));
             }
         }
         Ok(State::Running)
     }
 
-    /// Runs `holdfast backup ARGUMENTS`.
+    /// The JSON that a finished Job has printed. It is read from the log of its pod, so its size is
+    /// limited only by the kubelet's log rotation (10 MiB by default).
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if the pod or its node is gone, or if the mover has printed none.
+    pub async fn output(&self, task: &Task<'_>) -> Result<Value> {
+        let unreadable = |cause: &dyn Display| {
+            Error::Failed(format!("cannot read the result of Job {}: {cause}", task.name))
+        };
+        let pod = self.last_pod(task).await?;
+        if pod.is_null() {
+            return Err(unreadable(&"its pod was deleted"));
+        }
+        let log = self.api.log(&pod, None).await.map_err(|error| unreadable(&error))?;
+        last_json(&log).ok_or_else(|| unreadable(&"its log has none"))
+    }
+
+    /// How far a running Job is, such as "1 GiB of 9 GiB", if its log says so.
+    pub async fn progress(&self, task: &Task<'_>) -> Option<String> {
+        let pod =
+            self.last_pod(task).await.ok().filter(|pod| pod["status"]["phase"] == "Running")?;
+        let log = tokio::time::timeout(PROGRESS_TIMEOUT, self.api.log(&pod, Some(1)));
+        let line = log.await.ok()?.ok()?;
+        let (_title, amounts) = line.trim().split_once(": ")?;
+        let is_progress = amounts.starts_with(char::is_numeric) && amounts.contains(" of ");
+        is_progress.then(|| amounts.to_owned())
+    }
+
+    /// The exit status of a finished Job's last attempt, or `None` if its pod is gone.
+    pub async fn exit_status(&self, task: &Task<'_>) -> Result<Option<u8>> {
+        Ok(exit_status(&self.last_pod(task).await?))
+    }
+
+    /// Null if the Job has none, as between an eviction and the next attempt.
+    async fn last_pod(&self, task: &Task<'_>) -> Result<Value> {
+        let path = within(&self.api.namespace, "pods");
+        let pods = self.api.list(&path, &format!("job-name={}", task.name)).await?;
+        Ok(pods.into_iter().max_by_key(created).unwrap_or_default())
+    }
+
+    /// The Events that say why no pod could be created for `job`.
+    async fn refusals(&self, job: &Value) -> Result<Vec<Value>> {
+        let uid = text(job, "/metadata/uid");
+        let fields = format!("involvedObject.uid={uid},reason=FailedCreate");
+        self.api.list_by_fields(&within(&self.api.namespace, "events"), &fields).await
+    }
+
+    /// Runs `holdfast backup ARGUMENTS --json`.
     pub async fn start(&self, task: &Task<'_>, mut arguments: Vec<String>) -> Result<()> {
         let template = self.api.get(&within(&self.api.namespace, "podtemplates"), TEMPLATE).await?;
         let mut template = template.ok_or_else(|| {
@@ -169,6 +222,61 @@ impl<'a> Movers<'a> {
     }
 }
 
+fn exit_status(pod: &Value) -> Option<u8> {
+    let code = pod.pointer("/status/containerStatuses/0/state/terminated/exitCode")?;
+    u8::try_from(code.as_u64()?).ok()
+}
+
+/// The error of a failed Job, from its last pod.
+fn failure(job: &Value, pod: &Value, target: &Value) -> Error {
+    let log = text(pod, "/status/containerStatuses/0/state/terminated/message");
+    let conditions = items(job, "/status/conditions");
+    let is_late = conditions.iter().any(|condition| condition["reason"] == "DeadlineExceeded");
+    let cause = match log.rsplit_once("holdfast: ") {
+        Some((_, last)) => last.trim(),
+        None if is_late => "the data mover has not finished in time; check that the target answers",
+        None => "the data mover was killed",
+    };
+    // The mover sees only the files of the Secret, and cannot know its name.
+    let secret = format!("Secret {}", text(target, "/spec/secretName"));
+    let cause = cause.replace("the target's Secret", &secret);
+    let message = format!("{cause} (Job {})", name(job));
+    if exit_status(pod) == Some(EXIT_MISSED_CHANGES) {
+        Error::Suspicious(message)
+    } else {
+        Error::Failed(message)
+    }
+}
+
+/// Why a Job with a pending `pod`, or with none, has waited for too long.
+///
+/// The lack of a pod proves nothing: after an eviction, Kubernetes waits before it creates the next.
+fn why_not_started(job: &Value, pod: &Value, refusals: &[Value], now: Timestamp) -> Option<String> {
+    let waiting = if pod.is_null() { job } else { pod };
+    if now <= created(waiting) + START_TIMEOUT {
+        return None;
+    }
+    if pod.is_null() {
+        return refusals.last().map(|event| text(event, "/message").to_owned());
+    }
+    let conditions = items(pod, "/status/conditions");
+    let scheduled = conditions.iter().find(|condition| condition["type"] == "PodScheduled");
+    let causes = [
+        scheduled.map_or("", |condition| text(condition, "/message")),
+        text(pod, "/status/containerStatuses/0/state/waiting/message"),
+    ];
+    Some(match causes.into_iter().find(|cause| !cause.is_empty()) {
+        Some(cause) => cause.to_owned(),
+        None => format!("see `kubectl describe pod -n {} {}`", namespace(pod), name(pod)),
+    })
+}
+
+/// A log mixes standard output with standard error, and the mover prints its result on one line.
+fn last_json(log: &str) -> Option<Value> {
+    let mut candidates = log.lines().rev().filter(|line| line.starts_with(['{', '[']));
+    candidates.find_map(|line| serde_json::from_str(line).ok())
+}
+
 fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     let target = &task.target["spec"];
     let mut mounts = items(&pod, "/spec/containers/0/volumeMounts").to_vec();
@@ -182,8 +290,17 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         volumes.push(volume);
         mounts.push(json!({ "name": "target", "mountPath": DIRECTORY }));
     }
+    if target["directory"]["persistentVolumeClaim"].is_object() {
+        // The movers of a target run at the same time, and its claim may attach to one node only.
+        let uid = &task.target["metadata"]["uid"];
+        let selector = json!({ "matchLabels": { TARGET_LABEL: uid } });
+        pod["metadata"]["labels"][TARGET_LABEL] = uid.clone();
+        pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+            json!([{ "labelSelector": selector, "topologyKey": "kubernetes.io/hostname" }]);
+    }
     arguments.push(format!("--target={}", target["url"].as_str().unwrap_or(DIRECTORY)));
     arguments.push("--s3-credentials=/secret".into());
+    arguments.push("--json".into());
     pod["spec"]["volumes"] = json!(volumes);
     pod["spec"]["containers"][0]["volumeMounts"] = json!(mounts);
     pod["spec"]["containers"][0]["args"] = json!(arguments);
@@ -191,11 +308,11 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     json!({
         "metadata": { "name": task.name, "labels": pod["metadata"]["labels"], "ownerReferences": owner },
         "spec": {
-            "backoffLimit": RETRIES,
+            "backoffLimit": task.retries,
             "activeDeadlineSeconds": task.deadline_seconds,
-            "ttlSecondsAfterFinished": KEPT_SECONDS,
+            "ttlSecondsAfterFinished": task.kept_seconds,
             "podFailurePolicy": { "rules": [
-                { "action": "FailJob", "onExitCodes": { "operator": "In", "values": [EXIT_INVALID, EXIT_MISSED_CHANGES] } },
+                { "action": "FailJob", "onExitCodes": { "operator": "In", "values": [EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP] } },
                 { "action": "Ignore", "onPodConditions": [{ "type": "DisruptionTarget", "status": "True" }] },
             ] },
             "template": pod,
@@ -204,8 +321,38 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
 }
 
 #[cfg(test)]
+#[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn result_is_found_among_progress_and_warnings() {
+        let log = "backup: 1 MiB of 2 MiB\n[{\"id\":\"ab\"}]\n[warning]\n7\n";
+        assert_eq!(last_json(log), Some(json!([{ "id": "ab" }])));
+        assert_eq!(last_json("holdfast: denied\n"), None);
+    }
+
+    #[test]
+    fn old_job_whose_pod_was_evicted_has_not_failed() {
+        let now = "2026-01-01T12:00:00Z".parse().unwrap();
+        let job = json!({ "metadata": { "creationTimestamp": "2026-01-01T09:00:00Z" } });
+        let pending = |since: &str| {
+            let condition = json!({ "type": "PodScheduled", "message": "no node fits" });
+            json!({
+                "metadata": { "creationTimestamp": format!("2026-01-01T{since}:00Z") },
+                "status": { "conditions": [condition] },
+            })
+        };
+        let quota = [json!({ "message": "exceeded quota" })];
+        for (pod, refusals, expected) in [
+            (Value::Null, &[][..], None),
+            (pending("11:59"), &[], None),
+            (pending("11:00"), &[], Some("no node fits")),
+            (Value::Null, &quota, Some("exceeded quota")),
+        ] {
+            assert_eq!(why_not_started(&job, &pod, refusals, now).as_deref(), expected, "{pod}");
+        }
+    }
 
     #[test]
     fn deadline_leaves_time_to_read_a_terabyte_slowly() {

@@ -1,6 +1,8 @@
 //! The options that select a repository, and what the backup commands share.
 
-use crate::output::{Output, Table, rfc3339, size};
+use super::in_cluster::ClusterTarget;
+use crate::output::{Output, Table, ago, rfc3339, size};
+use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
 use client::Client;
@@ -13,12 +15,13 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct RepositoryOptions {
-    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS.
-    #[arg(long, value_name = "DIR_OR_URL", env = "HOLDFAST_BACKUP_TARGET")]
-    target: String,
+    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS. Without --key-file,
+    /// `list`, `create` and `restore` take the name of a BackupTarget [default: the only one].
+    #[arg(long, value_name = "TARGET", env = "HOLDFAST_BACKUP_TARGET")]
+    target: Option<String>,
     /// File with the key that encrypts the backups, as text. Keep a copy outside the cluster.
     #[arg(long, value_name = "FILE", env = "HOLDFAST_BACKUP_KEY_FILE")]
-    key_file: PathBuf,
+    key_file: Option<PathBuf>,
     /// File with the lines AWS_ACCESS_KEY_ID=…, AWS_SECRET_ACCESS_KEY=… and optionally AWS_REGION=…, or
     /// a directory with files of those names [default: the environment].
     #[arg(long, value_name = "PATH")]
@@ -29,13 +32,25 @@ pub struct RepositoryOptions {
 }
 
 impl RepositoryOptions {
+    /// The BackupTarget that these options mean, unless they reach a target directly.
+    pub fn in_cluster(&self, options: &TargetOptions) -> Result<Option<ClusterTarget>> {
+        let name = self.target.as_deref();
+        let is_direct = self.key_file.is_some()
+            || self.s3_credentials.is_some()
+            || self.ca_file.is_some()
+            || name.is_some_and(|name| name.contains(['/', ':']));
+        if is_direct { Ok(None) } else { ClusterTarget::find(options, name).map(Some) }
+    }
+
     pub fn target(&self) -> Result<Target> {
+        let missing = || invalid("target", "pass --target with a directory or a URL".into());
+        let location = self.target.as_ref().ok_or_else(missing)?;
         let mut settings = self.settings().context("--s3-credentials")?;
         if let Some(file) = &self.ca_file {
             settings
                 .insert("CA_CERTIFICATE".into(), fs::read_to_string(file).context("--ca-file")?);
         }
-        Ok(Target::new(&self.target, &settings)?)
+        Ok(Target::new(location, &settings)?)
     }
 
     fn settings(&self) -> Result<BTreeMap<String, String>> {
@@ -61,14 +76,21 @@ impl RepositoryOptions {
         self.open_or_create(Err("check its name, and that it is mounted"))
     }
 
-    /// `create` is the advice to give if a missing repository must not be created.
-    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
-        let text = fs::read_to_string(&self.key_file).map_err(|error| {
+    /// The key, without the white space that restic removes from a password file.
+    pub fn key(&self) -> Result<String> {
+        let missing = || invalid("key", "pass --key-file to reach a target directly".into());
+        let file = self.key_file.as_ref().ok_or_else(missing)?;
+        let text = fs::read_to_string(file).map_err(|error| {
             invalid("key", format!("{error}; --key-file, or `key` in the target's Secret, needs text such as from `openssl rand -base64 32`"))
         })?;
-        // As restic reads a password file.
         let key = text.trim_start_matches('\u{feff}').trim();
         ensure!(!key.is_empty(), invalid("key", "it is empty".into()));
+        Ok(key.to_owned())
+    }
+
+    /// `create` is the advice to give if a missing repository must not be created.
+    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
+        let key = &self.key()?;
         let target = self.target()?;
         if let Some(repository) = Repository::open(&target, key)? {
             return Ok(repository);
@@ -113,15 +135,44 @@ pub fn not_found(text: &str) -> Error {
 pub fn to_json(backup: &Backup) -> Value {
     let mut fields = json!(backup.manifest);
     fields["id"] = json!(backup.id());
+    fields["misdated"] = json!(backup.misdated);
+    fields["damaged"] = json!(backup.damaged);
+    fields["verified_unix_ms"] = json!(backup.verified_unix_ms);
     fields["encrypted"] = json!(backup.manifest.wrapped_key.is_some());
     fields.as_object_mut().and_then(|all| all.remove("wrapped_key"));
     fields
 }
 
+/// Names the backups that have a wrong date, or lack data.
+pub fn warn_about(backups: &[Backup]) {
+    for backup in backups {
+        let subject = format!("backup {} ({})", backup.describe(), backup.manifest.name());
+        if backup.misdated {
+            eprintln!(
+                "warning: {subject} is dated in the future or out of order, so its date is ignored; check the clocks of the nodes, of this machine and of the target"
+            );
+        }
+        if backup.damaged {
+            eprintln!(
+                "warning: {subject} is damaged; if the next backup does not heal it, delete it, or restore it with --allow-damage"
+            );
+        }
+    }
+}
+
 pub fn show(backups: &[Backup], output: Output) -> Result<()> {
     output.show(&backups.iter().map(to_json).collect(), || {
-        let mut table =
-            Table::new(&["ID", "CLAIM OR NAME", "TIME", "SIZE", "DATA", "VOLUME ID", "SCHEDULE"]);
+        let mut table = Table::new(&[
+            "ID",
+            "CLAIM OR NAME",
+            "TIME",
+            "SIZE",
+            "DATA",
+            "VOLUME ID",
+            "CLUSTER",
+            "VERIFIED",
+            "SCHEDULE",
+        ]);
         for backup @ Backup { manifest, .. } in backups {
             table.row([
                 backup.id(),
@@ -130,6 +181,8 @@ pub fn show(backups: &[Backup], output: Output) -> Result<()> {
                 size(manifest.size_bytes),
                 size(manifest.data_bytes),
                 manifest.volume_id.chars().take(8).collect(),
+                backup.cluster_label().into(),
+                if backup.damaged { "DAMAGED".into() } else { ago(backup.verified_unix_ms / 1000) },
                 manifest.schedule.clone(),
             ]);
         }

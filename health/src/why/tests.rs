@@ -191,6 +191,17 @@ fn manifests_for_portworx_are_understood() {
 }
 
 #[test]
+fn claim_that_waits_for_its_target_is_not_blamed_on_the_controller() {
+    let mut kubernetes = shop();
+    let mut waiting = claim("restored", "two", "");
+    let message = "cannot restore yet: the target is unreachable";
+    waiting["metadata"]["annotations"][crate::restores::PROGRESS_ANNOTATION] = json!(message);
+    kubernetes.objects.extend([waiting, pod("app", "", "Pending", "restored")]);
+    let found = why(&healthy(), &kubernetes, "app").unwrap().finding.unwrap();
+    assert!(found.facts.contains(message) && found.next.contains("Do not remove"), "{found:?}");
+}
+
+#[test]
 fn pause_that_has_ended_is_not_a_problem() {
     for (code, shown) in [(ErrorCode::IoPaused, false), (ErrorCode::FilesystemDamaged, true)] {
         let mut seen = healthy();
@@ -243,6 +254,35 @@ fn stalled_job_is_explained_with_its_last_error() {
             assert!(finding.facts.contains("last error: bad block"), "{finding:?}");
         }
     }
+}
+
+#[test]
+fn failing_schedules_and_targets_are_explained() {
+    let seen = healthy();
+    let claim = seen.cluster.volumes[0].claim.clone();
+    let object = |kind: &str, name: &str, status: Value| json!({ "kind": kind, "metadata": { "name": name }, "status": status });
+    let step = json!({ "claims": { &claim: "id" }, "error": "no space" });
+    let failing = json!({ "state": "Failing", "error": "no space", "steps": [step] });
+    let objects = vec![
+        object("BackupTarget", "offsite", json!({ "state": "Failing", "error": "wrong region" })),
+        object("BackupSchedule", "nightly", failing),
+        object("BackupSchedule", "new", Value::Null),
+        object("SnapshotSchedule", "typo", json!({ "error": "spec.timeZone: unknown" })),
+        object("SnapshotSchedule", "hourly", json!({ "state": "Idle", "error": "" })),
+    ];
+    let kubernetes = Kubernetes { objects, ..Kubernetes::default() };
+    for (name, facts, next) in [
+        ("backuptarget/offsite", "wrong region", "annotate backuptarget offsite"),
+        ("nightly", "no space", "is repeated"),
+        (&claim, "BackupSchedule nightly fails for it: no space", "is repeated"),
+        ("backupschedule/new", "no controller", "pods are running"),
+        ("typo", "spec.timeZone", "Correct the field"),
+    ] {
+        let found = why(&seen, &kubernetes, name).unwrap().finding.unwrap();
+        assert!(found.facts.contains(facts) && found.next.contains(next), "{name}: {found:?}");
+    }
+    let idle = Answer { subject: "SnapshotSchedule hourly is idle".into(), finding: None };
+    assert_eq!(why(&seen, &kubernetes, "hourly"), Ok(idle));
 }
 
 fn with_reason(reason: &str, mut event: Value) -> Value {

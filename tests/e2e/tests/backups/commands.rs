@@ -4,6 +4,8 @@ use super::support::{MIB, S3, Site};
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, RestoreBegin};
 use client::credentials::{Credentials, Registrar, Subject, enrolment};
+use serde_json::json;
+use std::os::unix::process::ExitStatusExt as _;
 
 const WITHOUT_HOLDFAST: &str = "Restore without Holdfast";
 
@@ -24,7 +26,12 @@ fn round_trip(site: &Site) {
 async fn s3_servers_store_backups_that_restic_restores() {
     let mut site = Site::new(32).await;
     site.write(0, 20);
-    for (kind, target) in [("seaweedfs", S3), ("minio", "s3:http://127.0.0.1:9000/backups")] {
+    let servers = [
+        ("seaweedfs", S3),
+        ("rclone", "s3:http://127.0.0.1:9000/backups/other"),
+        ("minio", "s3:http://127.0.0.1:9000/backups"),
+    ];
+    for (kind, target) in servers {
         let server = site.sh(&format!("s3-server {kind} {kind}"));
         site.target = target;
         site.refused(
@@ -36,13 +43,18 @@ async fn s3_servers_store_backups_that_restic_restores() {
             "AWS_SECRET_ACCESS_KEY: ",
         );
         site.refused("env -u AWS_ACCESS_KEY_ID holdfast backup create db", "AWS_ACCESS_KEY_ID: ");
+        let probed = site.sh("holdfast --json backup probe");
+        assert_eq!(probed, r#"{"append_only":false,"has_repository":false,"versioned":false}"#);
         round_trip(&site);
+        site.refused("holdfast backup probe --key-file <(echo wrong)", "key: ");
         site.kill_server(&server);
     }
+    site.refused("holdfast backup probe", "Connection refused");
     site.sh("cd minio/certs; openssl req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj /CN=s3 \
              -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE; s3-server minio ..");
     site.target = "s3:https://127.0.0.1:9000/backups";
     site.sh("env | grep ^AWS_ >s3.env; AWS_ACCESS_KEY_ID= holdfast backup check --s3-credentials s3.env --ca-file minio/certs/public.crt");
+    site.refused("holdfast backup probe", "CA_CERTIFICATE: ");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,18 +80,41 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
     site.sh("rmdir target; mv unmounted target");
 
     let id = site.backup("list")[0]["id"].as_str().unwrap().to_owned();
-    site.sh("dd if=/dev/zero of=$(ls -S target/data/*/* | sed -n 1p) bs=1M count=3 conv=notrunc");
+    site.sh(
+        "printf damage | dd of=$(ls -S target/data/*/* | sed -n 1p) bs=1 seek=1500000 conv=notrunc",
+    );
     site.refused("holdfast backup check", &id);
-    site.refused("holdfast backup restore db --name copy", "damaged");
-    site.refused("holdfast backup check --repair", "was damaged");
+    site.refused("holdfast backup restore db --name copy", "--allow-damage");
+    let missing = site.backup("restore db --name copy --allow-damage").remove(0)["missing"].take();
+    assert_eq!(missing, json!([{ "offset": missing[0]["offset"], "length": MIB }]));
+    site.refused("holdfast volume export copy -o copy.img", "");
+    site.refused("holdfast backup check --repair", &id);
+
+    // Both ways return everything but that MiB.
+    let lost_mib = missing[0]["offset"].as_u64().unwrap() / MIB;
+    site.sh(&format!(
+        "cp $DB expected.img; dd if=/dev/zero of=expected.img bs=1M seek={lost_mib} count=1 conv=notrunc
+         holdfast volume accept-loss copy; holdfast volume export copy -o - | cmp - expected.img
+         holdfast volume delete copy; rm db.img; truncate -s 32M db.img"
+    ));
+    site.documented("Verification and damage", 0);
+    site.sh("cmp db.img expected.img");
+
     site.backup("create db");
-    assert_eq!(site.restored("db"), site.checksum("db"));
+    assert_eq!(site.restored(&id), site.checksum("db"), "the new backup has healed the old one");
+    site.sh("restic check --read-data");
 
     site.sh("holdfast backup prune --keep-last 1 --yes; restic tag --add checked; holdfast backup check --repair");
     assert_eq!(site.backup("list db").len(), 1);
 
+    let mut running = site.spawn("create db --full --bandwidth-limit 1Ki");
+    site.sh("until ls target/locks | grep -qx '[0-9a-f]*'; do ((SECONDS < 300)); sleep 0.1; done
+             restic unlock; ls target/locks/*");
+    running.kill().unwrap();
+    assert_eq!(running.wait().unwrap().signal(), Some(9), "`restic unlock` has not ended it");
+
     // restic keeps its lock until its input ends.
-    site.sh("mkfifo input; restic backup --stdin <input & exec 3>input
+    site.sh("holdfast backup check --quick; mkfifo input; restic backup --stdin <input & exec 3>input
              until ls target/locks | grep -qx '[0-9a-f]*'; do sleep 0.1; done
              holdfast backup check --quick
              holdfast backup prune 2>prune.log 3>&- & until grep -q waiting prune.log; do kill -0 $!; sleep 0.1; done
@@ -112,6 +147,24 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     let pool = other.local_client(1).unwrap().get_statistics().await.unwrap().pools.remove(0);
     assert_eq!(pool.replicas.iter().map(|it| it.allocated_bytes).max(), Some(3 * MIB));
 
+    // The first cluster cannot know whether the second was a test, or has taken its place.
+    site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
+    site.refused("holdfast backup restore secret --dry-run", "--cluster");
+    let own = site.backup("create secret").remove(0);
+    site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
+    assert_eq!(site.backup("restore secret --dry-run")[0]["cluster"], own["cluster"]);
+    site.refused("holdfast backup prune --keep-last 1 --yes", "--cluster");
+    // The older backup of this cluster stays with its group.
+    assert_eq!(
+        site.backup(&format!("prune --keep-last 1 --yes --cluster {}", own["cluster"])).len(),
+        0
+    );
+    for target in ["target", "unused"] {
+        let status =
+            site.sh(&format!("holdfast backup download --claim a/b --target {target} || echo $?"));
+        assert_eq!(status, client::backup::EXIT_NO_BACKUP.to_string());
+    }
+
     site.sh(&lab::runbook::block(WITHOUT_HOLDFAST, 0)
         .unwrap()
         .replace("/mnt/backups", "target")
@@ -138,6 +191,10 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
         second.iter().find(|it| it["volume"] == "wal").unwrap()["id"]
     ));
     assert!(warnings().contains("together with wal"));
+    site.backup("create db");
+    let chosen = site.backup("restore db wal --dry-run");
+    assert_eq!([&chosen[0]["sequence"], &chosen[1]["sequence"]], [&first[0]["sequence"]; 2]);
+    site.backup(&format!("delete {} --yes", site.backup("list db")[2]["id"]));
     assert_eq!(site.backup("prune --keep-last 1 --yes").len(), 0);
     let chosen = site.backup("restore --all --dry-run");
     assert_eq!(Vec::from_iter(chosen.iter().map(|it| &it["unix_ms"])), [&first[0]["unix_ms"]; 2]);

@@ -117,6 +117,8 @@ impl Feeder<'_> {
                     self.take_over(step)?;
                 } else if let Some(blob) = plan.uploaded.get(&step.segment) {
                     self.count_if_missed(step, *blob);
+                    // The earlier journal ends with its snapshot, and this attempt may fail too.
+                    self.journal.add(step.segment, *blob)?;
                     self.store(step, *blob, None)?;
                 } else {
                     let ended = Error::Incomplete { stored: self.counts.read, expected: total };

@@ -4,15 +4,17 @@ use crate::error::{Error, Result};
 use crate::manifest::Backup;
 use std::collections::BTreeMap;
 
-/// The sequence number of the last backup of each cluster, of whatever volume.
+/// The sequence number of the last backup of each cluster, of whatever volume. One of release 0.3.0 has
+/// the number of the backup before it.
 pub(crate) struct Activity<'a>(BTreeMap<&'a str, u64>);
 
 impl<'a> Activity<'a> {
     pub fn of(backups: &'a [Backup]) -> Self {
         let mut activity = BTreeMap::<&str, u64>::new();
+        let mut sequence = 0;
         for Backup { manifest, .. } in backups {
-            let last = activity.entry(&manifest.cluster).or_default();
-            *last = manifest.sequence.max(*last);
+            sequence = manifest.sequence.max(sequence);
+            activity.insert(&manifest.cluster, sequence);
         }
         Self(activity)
     }
@@ -50,9 +52,15 @@ impl<'a> Activity<'a> {
             let name = history.first().map_or("", |backup| backup.manifest.name());
             return Err(several_clusters(name, &candidates));
         };
+        // Release 0.3.0 records no sequence number, so only its place shows that it is no predecessor.
+        let mut has_begun = false;
         history.retain(|Backup { manifest, .. }| {
-            manifest.cluster == chosen.manifest.cluster
-                || manifest.sequence < chosen.manifest.cluster_since
+            if manifest.cluster == chosen.manifest.cluster {
+                has_begun |= manifest.sequence > 0;
+                return true;
+            }
+            let is_related = !has_begun || manifest.volume_id == chosen.manifest.volume_id;
+            is_related && manifest.sequence < chosen.manifest.cluster_since
         });
         Ok(())
     }

@@ -49,7 +49,7 @@ pub use packs::Pruned;
 pub use probe::Probe;
 pub use repository::{Progress, Repository};
 pub use restore::{OnDamage, Restored};
-pub use select::{Choice, Selection, choose};
+pub use select::{Choice, Selection, choose, taken_with_restored};
 pub use serve::Disk;
 pub use source::{Segment, Source};
 pub use target::Target;

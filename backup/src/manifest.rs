@@ -144,6 +144,8 @@ pub struct Backup {
     /// All its data have been written or read back since this time. 0 if it is damaged, or the target has
     /// not been read completely yet.
     pub verified_unix_ms: u64,
+    /// Whether it is misdated because another clock has shown that it existed before its date.
+    pub(crate) is_in_future: bool,
     pub(crate) parent: Option<Id>,
     pub(crate) snapshot: Id,
     pub(crate) tree: TreeId,

@@ -113,24 +113,33 @@ pub(crate) fn mark_misdated(backups: &mut [Backup], stored: &BTreeMap<Id, u64>, 
     for items in volumes.values() {
         for (item, is_misdated) in items.iter().zip(find_misdated(items)) {
             backups[item.group].misdated = is_misdated;
+            backups[item.group].is_in_future = item.is_in_future;
         }
     }
 }
 
 /// Those of the listed `backups` that `retention` does not keep. Groups expire as a whole, so that a
-/// partly published one cannot break up the one before it.
+/// partly published one cannot break up the one before it. The newest intact backup of a volume stays.
 #[must_use]
 pub fn expired(backups: &[Backup], retention: Retention) -> Vec<Backup> {
     // By id: the backups of a new, empty volume must not push out those of its claim's earlier volume.
     let mut volumes = BTreeMap::<_, Vec<_>>::new();
-    for Backup { manifest, misdated, .. } in backups {
-        volumes.entry((&manifest.cluster, &manifest.volume_id)).or_default().push(Dated {
+    let mut newest_intact = BTreeMap::new();
+    for Backup { manifest, is_in_future, damaged, .. } in backups {
+        let volume = (&manifest.cluster, &manifest.volume_id);
+        volumes.entry(volume).or_default().push(Dated {
             group: manifest.moment(),
             unix_ms: manifest.unix_ms,
-            is_in_future: *misdated,
+            is_in_future: *is_in_future,
         });
+        if !damaged {
+            newest_intact.insert(volume, manifest.moment());
+        }
     }
-    let moments = retention.expired_groups(volumes.into_values());
+    let mut moments = retention.expired_groups(volumes.into_values());
+    for moment in newest_intact.values() {
+        moments.remove(moment);
+    }
     backups.iter().filter(|backup| moments.contains(&backup.manifest.moment())).cloned().collect()
 }
 
@@ -198,6 +207,15 @@ mod tests {
     }
 
     #[test]
+    fn the_newest_intact_backup_outlives_damaged_ones() {
+        let retention = Retention { count: core::num::NonZeroUsize::new(1), within: None };
+        let mut backups = written("1 2 3 4");
+        backups[2].damaged = true;
+        backups[3].damaged = true;
+        assert_eq!(words(&expired(&backups, retention)), "1 3");
+    }
+
+    #[test]
     fn a_wrong_date_is_reported_and_expires_nothing() {
         let retention = Retention { count: None, within: client::backup::parse_age("7d").ok() };
         for (history, today, stored_on, misdated, gone) in [
@@ -207,6 +225,8 @@ mod tests {
             // Our own clock is still ahead.
             ("1 2 3 12", 12, 3, "12", ""),
             ("1 2 12 3", 20, 20, "12", ""),
+            // A clock was behind, or an intruder has added backups with old dates.
+            ("28 29 1 2 3 30", 30, 30, "28 29", "1 2 3"),
         ] {
             let mut backups = written(history);
             let stored = backups.iter().map(|backup| (backup.snapshot, stored_on * DAY)).collect();

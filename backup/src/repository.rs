@@ -148,10 +148,14 @@ impl Repository {
     /// Makes sure that [`Self::list`] has left nothing out, before a volume is said to have no backup.
     ///
     /// # Errors
-    /// [`Error::Damaged`] for a backup that cannot be read, and [`Error::Target`].
+    /// [`Error::Damaged`] for a backup that is gone or cannot be read, and [`Error::Target`].
     pub fn check_listing(&self) -> Result<()> {
-        let (_, unreadable) = self.backups(&Backend::new(&self.target, None))?;
-        match unreadable.first() {
+        let backend = Backend::new(&self.target, None);
+        let (_, unreadable) = self.backups(&backend)?;
+        let catalog = backend.catalog()?;
+        let listed = backend.listing(FileType::Snapshot)?;
+        let gone = catalog.iter().find(|id| !listed.contains_key(id));
+        match unreadable.first().or(gone) {
             Some(id) => Err(Error::Damaged(format!("backup {id}"))),
             None => Ok(()),
         }

@@ -104,8 +104,11 @@ fn keep_groups_together<'a>(
     oldest_first.sort_by_key(|backup| -> u64 { places[&backup.snapshot] });
     let mut decided = BTreeSet::new();
     for backup in oldest_first {
-        let Some(members) = standing_group(backup, histories) else { continue };
-        if members.iter().all(|member| !decided.contains(member.manifest.name())) {
+        let grouped = last_in_a_group(backup, histories).unwrap_or(backup);
+        let Some(members) = standing_group(grouped, histories) else { continue };
+        if members.len() > 1
+            && members.iter().all(|member| !decided.contains(member.manifest.name()))
+        {
             for member in members {
                 decided.insert(member.manifest.name());
                 chosen.insert(member.manifest.name(), member);
@@ -113,6 +116,33 @@ fn keep_groups_together<'a>(
         }
     }
     chosen
+}
+
+/// For a `backup` that was taken alone, the last one of its name that was not, unless it has left that group.
+fn last_in_a_group<'a>(backup: &Backup, histories: &Histories<'a>) -> Option<&'a Backup> {
+    let name = backup.manifest.name();
+    if backup.manifest.taken_with.len() > 1 {
+        return None;
+    }
+    let grouped = histories[name].iter().rfind(|earlier| earlier.manifest.taken_with.len() > 1)?;
+    let partner = grouped.manifest.taken_with.iter().find(|other| *other != name)?;
+    if has_left(grouped, backup, partner) { None } else { Some(grouped) }
+}
+
+/// The backup of the same volume as `chosen` that was taken together with another one that `is_restored`.
+/// It keeps a group together if a restore is continued after further backups.
+pub fn taken_with_restored<'a>(
+    backups: &'a [Backup],
+    chosen: &Backup,
+    is_restored: impl Fn(&Backup) -> bool,
+) -> Option<&'a Backup> {
+    let is_own = |backup: &Backup| backup.manifest.volume_id == chosen.manifest.volume_id;
+    let is_partner = |backup: &Backup| {
+        !is_own(backup)
+            && chosen.manifest.taken_with.iter().any(|name| name == backup.manifest.name())
+    };
+    let partner = backups.iter().rfind(|backup| is_partner(backup) && is_restored(backup))?;
+    backups.iter().find(|backup| is_own(backup) && backup.is_taken_with(partner))
 }
 
 /// The backups that were taken with `backup`, including itself, unless one is gone or the group has ended.

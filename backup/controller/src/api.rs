@@ -131,7 +131,7 @@ impl Api {
     }
 
     pub async fn get(&self, path: &str, name: &str) -> Result<Option<Value>> {
-        if name.is_empty() {
+        if !is_object_name(name) {
             return Ok(None);
         }
         unless(404, self.send(Request::new(path).get(name, &GetParams::default())).await)
@@ -203,4 +203,23 @@ pub fn revision(object: &Value) -> String {
 
 pub fn owned_by(api: &str, kind: &str, owner: &Value) -> Value {
     json!([{ "apiVersion": api, "kind": kind, "name": name(owner), "uid": owner["metadata"]["uid"] }])
+}
+
+/// A name may come from a tenant's object, and becomes a part of a URL.
+fn is_object_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_name_is_put_into_a_url() {
+        assert!(is_object_name("pvc-0a.data"));
+        for text in ["", "a b", "a/b", "a?b", ".."] {
+            assert!(!is_object_name(text), "{text}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Asks a target for the backup that a restore would take, before any volume is created for it.
 
-use crate::api::{Api, Error, Result, name};
+use crate::api::{Api, Error, HOLDFAST, Result, name};
 use crate::claims::created;
 use crate::mover::{Movers, State, Task};
 use client::api::ClusterView;
@@ -13,6 +13,9 @@ use serde_json::Value;
 const NEW_ANNOTATION: &str = "holdfast.dev/new";
 /// A failed lookup is repeated after a quarter of the time that it has been wanted, within these limits.
 const RETRY_SECONDS: core::ops::RangeInclusive<i64> = 15..=300;
+const VERB: &str = "lookup";
+/// The Jobs that run at a time. Each pending claim needs one, outside the quota of its namespace.
+const MAX_LOOKUPS: usize = 8;
 
 /// Selects one backup.
 pub struct Selection<'a> {
@@ -68,9 +71,9 @@ pub async fn look_up(
     let key = format!("{} {arguments:?}", text(owner, "/metadata/uid"));
     let waited = Timestamp::now().as_second() - created(owner).as_second();
     let retry_seconds = (waited / 4).clamp(*RETRY_SECONDS.start(), *RETRY_SECONDS.end());
-    let task =
-        Task::new("lookup", &key, target, None).briefly().repeated_after(retry_seconds as u32);
+    let task = Task::new(VERB, &key, target, None).briefly().repeated_after(retry_seconds as u32);
     match movers.state(&task).await {
+        Ok(State::Absent) if movers.unfinished(VERB) > MAX_LOOKUPS => Ok(Lookup::Running),
         Ok(State::Absent) => movers.start(&task, arguments).await.map(|()| Lookup::Running),
         Ok(State::Running) => Ok(Lookup::Running),
         Ok(State::Succeeded) => Ok(Lookup::Found(movers.output(&task).await)),
@@ -90,12 +93,25 @@ pub async fn look_up(
     }
 }
 
+/// Whether a backup may create the repository of a `target` that has not had one with its present spec.
+/// In a share that is not mounted, that would make the claims start empty that wait for their backups.
+pub async fn may_create_repository(api: &Api, target: &Value) -> Result<bool> {
+    if is_surely_reached(target) {
+        return Ok(true);
+    }
+    let sources = api.list(&format!("{HOLDFAST}/backupsources"), "").await?;
+    Ok(!sources.iter().any(|source| source["spec"]["target"] == name(target)))
+}
+
 /// Whether a target without a repository is new, rather than emptied or unmounted.
-///
-/// A bucket that answers is the real one, but a share that is not mounted looks like a new directory.
 fn may_lack_repository(target: &Value) -> bool {
+    !has_had_repository(target) && is_surely_reached(target)
+}
+
+/// A bucket that answers is the real one, but a share that is not mounted looks like a new directory.
+fn is_surely_reached(target: &Value) -> bool {
     let is_declared_new = target["metadata"]["annotations"][NEW_ANNOTATION] == "true";
-    !has_had_repository(target) && (target["spec"]["url"].is_string() || is_declared_new)
+    target["spec"]["url"].is_string() || is_declared_new
 }
 
 /// An earlier spec counts too, because the change may have been a mistake.

@@ -203,6 +203,20 @@ impl<'a> Movers<'a> {
         self.api.create(&within(&self.api.namespace, "secrets"), &secret).await.map(drop)
     }
 
+    /// The Jobs of one kind that are running, or that this pass has found to be absent.
+    pub fn unfinished(&self, verb: &str) -> usize {
+        let mut names = BTreeSet::from_iter(self.wanted.iter().map(String::as_str));
+        for job in &self.jobs {
+            if is_condition_true(job, "Complete") || is_condition_true(job, "Failed") {
+                names.remove(name(job));
+            } else {
+                names.insert(name(job));
+            }
+        }
+        let prefix = format!("holdfast-{verb}-");
+        names.iter().filter(|name| name.starts_with(&prefix)).count()
+    }
+
     /// Whether the state of any Job was asked for.
     pub fn is_any_wanted(&self) -> bool {
         !self.wanted.is_empty()

@@ -57,12 +57,22 @@ pub async fn advance_all(
     let mut results = Vec::new();
     for object in &objects {
         let spec = RestoreSpec::deserialize(&object["spec"]).unwrap_or_default();
-        let first = objects.iter().find(|other| other["spec"]["into"] == object["spec"]["into"]);
+        let mut earlier = objects.iter().take_while(|other| name(other) != name(object));
+        let first = earlier
+            .find(|other| other["spec"]["into"] == object["spec"]["into"] && holds_up(other));
         let before = status_of(object);
         let mut status = Status { error: String::new(), ..before.clone() };
-        let stepped = match first.filter(|first| name(first) != name(object)) {
+        let stepped = match first {
             Some(first) => {
                 status.message = format!("waiting for BackupRestore {}", name(first));
+                let blocker = status_of(first);
+                if !blocker.error.is_empty() {
+                    status.error = format!(
+                        "BackupRestore {} for the same claim comes first, and fails: {}",
+                        name(first),
+                        blocker.error
+                    );
+                }
                 Ok(())
             }
             None => Request { api, object, spec: &spec }.step(movers, &before, &mut status).await,
@@ -85,6 +95,12 @@ pub async fn advance_all(
         results.push(saved.map(|()| true));
     }
     results
+}
+
+/// Whether later requests for the same claim wait for this one. They do not if it cannot begin.
+fn holds_up(object: &Value) -> bool {
+    let status = status_of(object);
+    status.phase != RestorePhase::Pending || status.error.is_empty()
 }
 
 fn status_of(object: &Value) -> Status {

@@ -3,6 +3,7 @@
 
 use crate::api::{Api, Error, Result, within};
 use crate::decide::{Outcome, has_passed};
+use crate::lookup::may_create_repository;
 use crate::mover::{Movers, State, Task};
 use crate::schedule::Schedule;
 use crate::status::{Step, Work};
@@ -149,7 +150,9 @@ impl Worker<'_> {
             format!("--labels={}", Value::Object(labels)),
         ];
         arguments.extend(group.snapshots.iter().map(|snapshot| snapshot.snapshot_id.clone()));
-        if !target::is_initialized(self.target) {
+        if !target::is_initialized(self.target)
+            && may_create_repository(self.api, self.target).await?
+        {
             arguments.push("--init".into());
         }
         let limit = self.schedule.object["spec"]["bandwidthLimit"].as_str();

@@ -59,6 +59,7 @@ fn a_group_returns_from_one_moment() {
         ("data,wal data,wal", "data=2 wal=2"),
         ("data,wal@night data", "data=1 wal=1"),
         ("data,wal@night data@hour data@hour", "data=1 wal=1"),
+        ("data,wal data wal", "data=1 wal=1"),
         ("data,wal data data,wal", "data=3 wal=3"),
         ("data data,wal", "data=2 wal=2"),
         ("a,b,c a,b a", "a=1 b=1 c=1"),
@@ -71,7 +72,8 @@ fn a_group_returns_from_one_moment() {
         // The group has ended, and must not hold its member back for ever.
         ("data,wal@night data@night", "data=2 wal=backup?"),
         ("data,wal - - - - - - - data", "data=9 wal=backup?"),
-        ("data,wal data wal", "data=2 wal=3"),
+        ("data,wal@night data@night wal@night", "data=2 wal=3"),
+        ("data,wal wal - - - - - - data", "data=9 wal=2"),
         // Two groups overlap.
         ("data,wal data,logs", "data=1 logs=backup? wal=1"),
         // A rebuilt cluster has backed up one member before it has restored the other.
@@ -102,10 +104,26 @@ fn a_restore_takes_its_own_cluster_or_the_last_of_a_succession() {
         ("old:db", "a", "db=1"),
         ("old:db a*:db", "b", "db=2"),
         ("old:db a:db", "a", "db=2"),
+        // One of two clusters still runs 0.3.0.
+        ("prod:db old:db", "prod", "db=1"),
+        ("old:db test*:db old:db test*:db", "new", "db=cluster?"),
     ] {
         let selection = Selection { own_cluster, ..Selection::default() };
         assert_eq!(chosen(&history(runs), selection), expected, "{runs} in {own_cluster}");
     }
+}
+
+#[test]
+fn a_continued_restore_keeps_the_moment_of_what_it_has_restored() {
+    let backups = history("data,wal data,wal");
+    let find = |name: &str, day: u64| {
+        let snapshot = hash(format!("{day} {name}").as_bytes());
+        backups.iter().find(|backup| backup.snapshot == snapshot).expect("it is in the history")
+    };
+    let is_restored = |backup: &Backup| backup.id() == find("data", 1).id();
+    let kept = taken_with_restored(&backups, find("wal", 2), is_restored);
+    assert_eq!(kept.map(Backup::id), Some(find("wal", 1).id()));
+    assert!(taken_with_restored(&backups, find("wal", 2), |_| false).is_none());
 }
 
 #[test]

@@ -178,3 +178,13 @@ fn daily_runs_read_each_pack_once_within_a_month() {
     fixture.repository.prune().unwrap();
     assert_eq!(fixture.objects("holdfast/verified").len(), 1);
 }
+
+#[test]
+fn a_repository_that_has_lost_its_backups_is_not_taken_for_an_empty_one() {
+    let fixture = Fixture::with(&["ab"]);
+    fixture.repository.check_listing().unwrap();
+    for object in fixture.objects("snapshots") {
+        fixture.repository.target.delete(&object).unwrap();
+    }
+    assert!(matches!(fixture.repository.check_listing(), Err(crate::Error::Damaged(_))));
+}

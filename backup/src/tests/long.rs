@@ -68,6 +68,20 @@ fn an_interrupted_backup_continues_even_after_a_prune() {
 }
 
 #[test]
+fn a_second_interruption_keeps_the_progress_of_the_first_attempt() {
+    let fixture = Fixture::with(&[]);
+    fixture.back_up_as(letters(&[(70, '!')]), letters(&[]), 0).unwrap_err();
+    let first_journal = fixture.objects("holdfast/journal");
+    let later = letters(&[(199, 'X')]);
+    fixture.back_up_as(letters(&[(150, '!'), (199, 'X')]), later, 0).unwrap_err();
+    for part in &first_journal {
+        fixture.repository.target.delete(part).unwrap();
+    }
+    assert_eq!(fixture.back_up(later, 0).unwrap().read_bytes, 72 * REGION);
+    assert_eq!(fixture.contents(), [later]);
+}
+
+#[test]
 fn a_journal_counts_only_for_data_that_have_arrived() {
     let fixture = Fixture::with(&[]);
     fixture.store.set(Fault::Drops("data"));

@@ -93,16 +93,19 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
     let sources = sources.collect::<Result<Vec<_>, _>>()?;
     // After a failure the snapshot stays, so that the next backup can continue from it.
     let progress = Progress::begin("verify", Unit::Bytes, "the next backup continues it");
-    let verified = repository.verify(&|done, all| progress.bytes(done, all, ""))?;
+    // An object that cannot be read must not prevent new backups.
+    let verified = repository.verify(&|done, all| progress.bytes(done, all, ""));
     drop(progress);
     let created = back_up(&repository, sources, common)?;
     wait(series.backed_up(&client, &group))
         .context("the backup is complete, but the cluster has not recorded it")?;
-    if verified.damaged_packs > 0 {
-        eprintln!(
+    match verified {
+        Ok(verified) if verified.damaged_packs > 0 => eprintln!(
             "warning: the target has {} damaged packs, which no new backup relies on",
             verified.damaged_packs
-        );
+        ),
+        Ok(_) => {}
+        Err(error) => eprintln!("warning: the target's older data were not verified: {error}"),
     }
     let mut listed = repository.list().context("the backup is complete, but cannot be listed")?;
     listed.retain(|backup| {
@@ -120,8 +123,7 @@ pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Outp
         .iter()
         .map(|id| SnapshotSource::open(&client, id, schedule, &labels))
         .collect::<Result<Vec<_>, _>>()?;
-    let advice =
-        "check that it is mounted; to start a new one, pass --init or recreate the BackupTarget";
+    let advice = "check that it is mounted; to start a new one, pass --init, or recreate the BackupTarget with the annotation holdfast.dev/new=true";
     let repository = common.repository.open_or_create(common.init.then_some(()).ok_or(advice))?;
     report(&back_up(&repository, sources, common)?, output)
 }

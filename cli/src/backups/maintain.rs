@@ -12,6 +12,7 @@ use client::backup::{Retention, parse_age};
 use core::num::NonZeroUsize;
 use core::time::Duration;
 use serde_json::json;
+use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ListArguments {
@@ -127,6 +128,9 @@ pub struct DeleteArguments {
     /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for all its backups.
     #[arg(required = true)]
     backups: Vec<String>,
+    /// A name stands only for the backups of this cluster. Required if several have any; may be repeated.
+    #[arg(long, value_name = "ID")]
+    cluster: Vec<String>,
     #[command(flatten)]
     repository: RepositoryOptions,
     #[command(flatten)]
@@ -136,10 +140,15 @@ pub struct DeleteArguments {
 pub fn delete(arguments: &DeleteArguments, output: Output) -> Result<()> {
     let repository = arguments.repository.open()?;
     let mut backups = repository.list()?;
+    let mut ids = BTreeSet::new();
     for name in &arguments.backups {
-        ensure!(backups.iter().any(|it| is_called(it, name)), not_found(name));
+        let mut called = backups.clone();
+        called.retain(|backup| is_called(backup, name));
+        let called = backup::of_clusters(&called, &arguments.cluster)?;
+        ensure!(!called.is_empty(), not_found(name));
+        ids.extend(called.iter().map(Backup::id));
     }
-    backups.retain(|it| arguments.backups.iter().any(|name| is_called(it, name)));
+    backups.retain(|backup| ids.contains(&backup.id()));
     remove(&repository, &backups, arguments.confirmation, output)
 }
 

@@ -8,7 +8,7 @@ use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
 use crate::{adopt, tunnel, volume};
 use anyhow::{Context as _, Result, bail, ensure};
-use backup::{Backup, Manifest, OnDamage, Repository, Restored};
+use backup::{Backup, Manifest, OnDamage, Repository, Restored, taken_with_restored};
 use client::Client;
 use client::api::create_volume_request::Source;
 use client::api::{
@@ -243,14 +243,25 @@ struct Restore<'a> {
 
 impl Restore<'_> {
     fn one(&self, chosen: &Backup) -> Result<Restored> {
-        let (client, wanted) = (&self.client, self.arguments.adjust(chosen.manifest.clone()));
+        let client = &self.client;
         let cluster = wait(client.get_cluster())?;
-        let is_taken = |it: &Volume| {
-            it.name == wanted.volume || (!it.claim.is_empty() && it.claim == wanted.claim)
-        };
         let is_exact = self.arguments.choice.before.is_some()
             || self.arguments.choice.cluster.is_some()
             || self.arguments.backups.iter().any(|text| chosen.has_id(text));
+        let has_volume = |backup: &Backup| {
+            cluster.volumes.iter().any(|volume| {
+                volume.name == backup.manifest.volume && backup.has_id(&volume.restored_from)
+            })
+        };
+        let mut chosen = chosen;
+        if !is_exact && let Some(same) = taken_with_restored(&self.all, chosen, has_volume) {
+            chosen = same;
+        }
+        let wanted = self.arguments.adjust(chosen.manifest.clone());
+        let is_taken = |volume: &Volume| {
+            volume.name == wanted.volume
+                || (!volume.claim.is_empty() && volume.claim == wanted.claim)
+        };
         // A user who names a volume expects its data to be replaced, unless only its claim is missing.
         let is_repeated = self.arguments.backups.len() != 1 || self.lacks_claim(&wanted)?;
         let is_restored = |it: &Volume| {

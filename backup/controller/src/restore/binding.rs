@@ -49,7 +49,7 @@ pub async fn waits_for_pods(api: &Api, claim: &Value) -> Result<Option<String>> 
         .find(|pod| pod["spec"]["nodeName"].is_string() && claims(pod).any(|used| used == wanted));
     Ok(user.map(|pod| {
         format!(
-            "the data are ready, but pod {} uses claim {wanted}; scale its workload to zero",
+            "the data are ready, but pod {} uses claim {wanted}; scale its workload to zero. With `whenScaled: Delete`, a StatefulSet would delete the former data, so set Retain first",
             name(pod)
         )
     }))

@@ -138,7 +138,7 @@ fn submit(target: &ClusterTarget, spec: &RestoreSpec, claims: &Claims<'_>) -> Re
     }
     let name = kubectl.run_with(&create, &object.to_string())?;
     eprintln!(
-        "{}: the cluster restores it, also if you interrupt this command. To cancel: kubectl delete backuprestore {name}",
+        "{}: the cluster restores it, also if you interrupt this command. To cancel it before the claim is replaced: kubectl delete backuprestore {name}",
         spec.into
     );
     Ok(name)
@@ -167,7 +167,11 @@ fn follow(target: &ClusterTarget, names: &[String]) -> Result<Vec<Value>> {
                     target.kubectl.run(&["delete", RESTORES, name])?;
                     eprintln!("{into}: {error}");
                 }
-                _ => eprintln!(
+                // Without the request, the restored volume would stay reserved for a claim of this name.
+                RestorePhase::Binding => eprintln!(
+                    "{into}: {error}; BackupRestore {name} continues when that is corrected, so do not delete it"
+                ),
+                RestorePhase::Restoring => eprintln!(
                     "{into}: {error}; BackupRestore {name} keeps trying until you delete it"
                 ),
             }

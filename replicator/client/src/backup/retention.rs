@@ -65,7 +65,8 @@ pub struct Retention {
     /// The newest so many.
     pub count: Option<NonZeroUsize>,
     /// Also those that are at most this much older than the newest, so that nothing expires while
-    /// backups fail. A misdated one does not count as the newest, and is as old as its successor.
+    /// backups fail. A misdated one does not count as the newest, and is as old as its successor. It
+    /// also stays if its own date is recent, because the dates that contradict it may be the wrong ones.
     pub within: Option<Duration>,
 }
 
@@ -85,7 +86,12 @@ impl Retention {
                 let newest = *newest_unix_ms.get_or_insert(item.unix_ms);
                 age = Duration::from_millis(newest.saturating_sub(item.unix_ms));
             }
-            kept[index] = index >= first_counted || self.within.is_some_and(|within| age <= within);
+            let mut least_age = age;
+            if let Some(newest) = newest_unix_ms.filter(|_| !item.is_in_future) {
+                least_age = age.min(Duration::from_millis(newest.saturating_sub(item.unix_ms)));
+            }
+            let is_recent = self.within.is_some_and(|within| least_age <= within);
+            kept[index] = index >= first_counted || is_recent;
         }
         kept
     }
@@ -168,9 +174,12 @@ mod tests {
             (&[57, 48, 49], 2, "", &[57]),
             // Its date has passed.
             (&[30, 31, 41, 32], 0, "7d", &[]),
-            (&[30, 40, 31, 32, 39], 0, "7d", &[30, 31, 40]),
+            (&[30, 40, 31, 32, 39], 0, "7d", &[30, 31]),
+            (&[30, 40, 31, 32, 48], 0, "7d", &[30, 31, 32, 40]),
             // A clock was behind.
             (&[30, 31, 1, 32], 0, "7d", &[]),
+            (&[30, 1, 32], 0, "7d", &[1]),
+            (&[28, 29, 30, 1, 2, 3, 31], 0, "7d", &[1, 2, 3]),
             (&[30, 31, 1], 1, "", &[30, 31]),
         ] {
             let retention =

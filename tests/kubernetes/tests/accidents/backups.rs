@@ -154,7 +154,7 @@ fn database_returns_from_a_scheduled_backup() {
         .replace("10Gi", "2Gi");
     namespace.apply(&restore.replace("data-pg-0", "typo")).unwrap();
     kubectl(cluster, &format!("scale statefulset/pg -n {NAME} --replicas=2"));
-    shows(cluster, &format!("events -n {NAME}"), "RestoreFailed");
+    shows(cluster, &format!("pvc/data-pg-1 -n {NAME} -o yaml"), "cannot restore yet");
     namespace.apply(&restore).unwrap();
     postgres.ready(1).unwrap();
     assert_has_rows(&postgres, 1, &rows);
@@ -217,6 +217,7 @@ fn back_up_to_a_directory(cluster: &Fixture, namespace: &Namespace) {
         {apiVersion: v1, kind: Secret, metadata: {name: offsite}, stringData: {key: another key}}";
     cluster.kubectl_with(&["apply", "-n", SYSTEM, "-f", "-"], share).unwrap();
     let url = format!("url: s3:{EXAMPLE_HOST}/backups/home");
+    kubectl(cluster, "annotate backuptarget/offsite holdfast.dev/new=true");
     namespace
         .apply(&BACKUPS.replace(&url, "directory: {persistentVolumeClaim: {claimName: share}}"))
         .unwrap();

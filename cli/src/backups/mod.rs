@@ -33,7 +33,7 @@ pub enum BackupCommand {
     /// Only what is read is fetched. Writes are kept in memory, so that a filesystem can replay its
     /// journal, and never reach the target. Stop it with Ctrl-C.
     Serve(serve::ServeArguments),
-    /// Test a target: write, read a range, list and delete, and try the key. This needs no cluster.
+    /// Test a target: write, read a range, list, delete, and try the key. It needs no cluster.
     Probe(probe::ProbeArguments),
     /// List the backups in a target. With its key, this needs no cluster.
     List(maintain::ListArguments),

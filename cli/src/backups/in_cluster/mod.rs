@@ -12,7 +12,6 @@ pub use create::create;
 pub use list::list;
 pub use restore::{Claims, Request, restore};
 
-use super::repository::invalid;
 use crate::kubectl::Kubectl;
 use crate::target::TargetOptions;
 use anyhow::{Context as _, Result};
@@ -60,6 +59,10 @@ impl ClusterTarget {
         ])?;
         Ok(value)
     }
+}
+
+fn invalid(field: &'static str, reason: String) -> backup::Error {
+    backup::Error::Invalid { field, reason }
 }
 
 fn name_of(object: &Value) -> &str {

@@ -164,6 +164,10 @@ impl Api {
         unless(404, self.send(Request::new(path).delete(name(object), &parameters)).await).map(drop)
     }
 
+    pub async fn targets(&self) -> Result<Vec<Value>> {
+        self.list(&format!("{HOLDFAST}/backuptargets"), "").await
+    }
+
     /// The BackupTarget that `object` names, once the cluster can use it.
     pub async fn target_of(&self, object: &Value) -> Result<Value> {
         if self.cluster.view_cluster(ClusterView::Members).await?.version < CLUSTER_VERSION {

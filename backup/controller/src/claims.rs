@@ -3,7 +3,6 @@
 use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
 use crate::schedule::Schedule;
 use crate::status::Group;
-use crate::target;
 use health::kubernetes::{claims, full_name, items, text};
 use health::restores::is_temporary_claim;
 use jiff::Timestamp;
@@ -40,7 +39,7 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     claims.retain(|it| namespaces.is_empty() || namespaces.contains(&it["metadata"]["namespace"]));
     claims.retain(|it| it["status"]["phase"] == "Bound" && !is_temporary_claim(&full_name(it)));
     if schedule.takes_backups() {
-        let targets = target::list(api).await?;
+        let targets = api.targets().await?;
         let own = text(&schedule.object, "/spec/target");
         let excluded = target_claims(&targets, own, selects_all);
         claims.retain(|claim| namespace(claim) != api.namespace || !excluded.contains(name(claim)));

@@ -101,7 +101,7 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
     let mut results = Vec::new();
     let mut failures = Vec::new();
     let mut has_running_steps = false;
-    for target in target::list(api).await? {
+    for target in api.targets().await? {
         results.push(target::test(api, &mut movers, &target, now).await.map(|()| false));
     }
     for schedule in Schedule::list(api).await? {

@@ -50,7 +50,7 @@ impl Status {
 /// Advances the listing of each target by one step. A result says whether that listing is running.
 pub async fn advance_all(api: &Api, movers: &mut Movers<'_>, now: Timestamp) -> Vec<Result<bool>> {
     let schedules = format!("{HOLDFAST}/backupschedules");
-    let (targets, schedules) = match tokio::try_join!(target::list(api), api.list(&schedules, "")) {
+    let (targets, schedules) = match tokio::try_join!(api.targets(), api.list(&schedules, "")) {
         Ok(objects) => objects,
         Err(error) => return vec![Err(error)],
     };

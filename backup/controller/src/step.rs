@@ -195,6 +195,8 @@ impl Worker<'_> {
         let schedule = format!("--schedule={}", self.schedule.name());
         let mut arguments = vec!["prune".into(), "--yes".into(), schedule];
         arguments.push(format!("--cluster={cluster_id}"));
+        // Release 0.3.0 has recorded no cluster, and its backups must still expire.
+        arguments.push("--cluster=unknown".into());
         let retention = self.schedule.retention();
         if let Some(count) = retention.count {
             arguments.push(format!("--keep-last={count}"));

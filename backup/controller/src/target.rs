@@ -103,10 +103,6 @@ impl Status {
     }
 }
 
-pub async fn list(api: &Api) -> Result<Vec<Value>> {
-    api.list(&format!("{HOLDFAST}/backuptargets"), "").await
-}
-
 /// Whether the target is known to have had a repository.
 pub fn is_initialized(target: &Value) -> bool {
     Status::of(target).is_initialized()

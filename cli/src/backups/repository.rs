@@ -46,6 +46,12 @@ impl RepositoryOptions {
         let missing = || invalid("target", "pass --target with a directory or a URL".into());
         let location = self.target.as_ref().ok_or_else(missing)?;
         let mut settings = self.settings().context("--s3-credentials")?;
+        // Kubernetes mounts a missing Secret as an empty directory.
+        if settings.is_empty() && self.s3_credentials.as_ref().is_some_and(|path| path.is_dir()) {
+            let reason =
+                "the target's Secret is missing or empty; create it in Holdfast's namespace";
+            return Err(invalid("credentials", reason.into()).into());
+        }
         if let Some(file) = &self.ca_file {
             settings
                 .insert("CA_CERTIFICATE".into(), fs::read_to_string(file).context("--ca-file")?);

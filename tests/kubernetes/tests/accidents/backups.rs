@@ -109,7 +109,7 @@ fn database_returns_from_a_scheduled_backup() {
     let postgres = deploy(cluster, &namespace, || {
         waits_because(cluster, "Secret");
         schedule("30 2 * * *").unwrap();
-        shows(cluster, "backuptargets", "Secret offsite");
+        shows(cluster, "backuptargets", "Secret offsite is missing");
         shows(cluster, "events -n default", "TestFailed");
         says(cluster, "why nightly", "Secret offsite");
         says(cluster, "status", "schedule nightly fails");

@@ -132,7 +132,7 @@ impl Case<'_> {
             Some(("pvc", name)) => (Some("claim"), name),
             Some(("pv", name)) => (Some("volume"), name),
             Some((kind @ ("pod" | "claim" | "volume" | "node"), name)) => (Some(kind), name),
-            Some((kind, name)) if backups::KINDS.iter().any(|(word, _)| *word == kind) => {
+            Some((kind, name)) if Self::BACKUP_KINDS.iter().any(|(word, _)| *word == kind) => {
                 (Some(kind), name)
             }
             _ => (None, name),
@@ -161,9 +161,9 @@ impl Case<'_> {
             }
         }
         found.extend(objects("pod", "Pod").map(|o| (format!("pod/{}", full_name(o)), self.pod(o))));
-        for (word, kind) in backups::KINDS {
+        for (word, kind) in Self::BACKUP_KINDS {
             for object in objects(word, kind) {
-                found.push((format!("{word}/{name}"), backups::explain(object)));
+                found.push((format!("{word}/{name}"), Self::backup_object(object)));
             }
         }
         let member = self.seen.node(name);

@@ -5,42 +5,42 @@ use crate::kubernetes::{full_name, items, text};
 use crate::table;
 use serde_json::Value;
 
-/// The kinds, each with its word in a name.
-pub(super) const KINDS: [(&str, &str); 3] = [
-    ("backupschedule", "BackupSchedule"),
-    ("snapshotschedule", "SnapshotSchedule"),
-    ("backuptarget", "BackupTarget"),
-];
-
-/// Diagnoses an object of one of the [`KINDS`].
-pub(super) fn explain(object: &Value) -> Answer {
-    let name = format!("{} {}", text(object, "/kind"), full_name(object));
-    let state = text(object, "/status/state").to_lowercase();
-    let error = text(object, "/status/error");
-    let row = match (object["kind"] == "BackupTarget", error) {
-        (true, _) => table::TARGET_FAILS,
-        (false, error) if error.starts_with("spec.") => table::SCHEDULE_INVALID,
-        (false, error) if error.starts_with("target ") => table::TARGET_FAILS,
-        (false, _) => table::SCHEDULE_FAILS,
-    };
-    let target = object["spec"]["target"].as_str().unwrap_or(text(object, "/metadata/name"));
-    let finding = if !error.is_empty() {
-        Some(Finding::new(row, error).naming("TARGET", target))
-    } else if object["status"].is_null() {
-        Some(Finding::new(table::NO_STATUS, "no controller has looked at it"))
-    } else {
-        None
-    };
-    let subject = match (state.as_str(), text(object, "/status/progress")) {
-        ("", _) => name,
-        ("testing", _) => format!("{name} is being tested"),
-        (state, "") => format!("{name} is {state}"),
-        (state, progress) => format!("{name} is {state} ({progress})"),
-    };
-    Answer { subject, finding }
-}
-
 impl Case<'_> {
+    /// The kinds, each with its word in a name.
+    pub(super) const BACKUP_KINDS: [(&'static str, &'static str); 3] = [
+        ("backupschedule", "BackupSchedule"),
+        ("snapshotschedule", "SnapshotSchedule"),
+        ("backuptarget", "BackupTarget"),
+    ];
+
+    /// Diagnoses an object of one of the [`Self::BACKUP_KINDS`].
+    pub(super) fn backup_object(object: &Value) -> Answer {
+        let name = format!("{} {}", text(object, "/kind"), full_name(object));
+        let state = text(object, "/status/state").to_lowercase();
+        let error = text(object, "/status/error");
+        let row = match (object["kind"] == "BackupTarget", error) {
+            (true, _) => table::TARGET_FAILS,
+            (false, error) if error.starts_with("spec.") => table::SCHEDULE_INVALID,
+            (false, error) if error.starts_with("target ") => table::TARGET_FAILS,
+            (false, _) => table::SCHEDULE_FAILS,
+        };
+        let target = object["spec"]["target"].as_str().unwrap_or(text(object, "/metadata/name"));
+        let finding = if !error.is_empty() {
+            Some(Finding::new(row, error).naming("TARGET", target))
+        } else if object["status"].is_null() {
+            Some(Finding::new(table::NO_STATUS, "no controller has looked at it"))
+        } else {
+            None
+        };
+        let subject = match (state.as_str(), text(object, "/status/progress")) {
+            ("", _) => name,
+            ("testing", _) => format!("{name} is being tested"),
+            (state, "") => format!("{name} is {state}"),
+            (state, progress) => format!("{name} is {state} ({progress})"),
+        };
+        Answer { subject, finding }
+    }
+
     /// A schedule whose last attempt for `claim` (`namespace/name`) has failed.
     pub(super) fn failing_schedule(&self, claim: &str) -> Option<Finding> {
         let backups = self.kubernetes.all("BackupSchedule");

@@ -40,7 +40,7 @@ pub(super) async fn fill(lab: &Lab, node: u64) -> Result<()> {
     let request = CreateVolumeRequest {
         name: name(node),
         // Larger than the pool, so the writes never reach the end.
-        size_bytes: 2 * POOL_BYTES,
+        size_bytes: 2 * lab.pool_bytes,
         repl: 1,
         preferred_nodes: vec![node],
         placement: "local".into(),

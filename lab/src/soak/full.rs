@@ -3,7 +3,8 @@
 use super::pod::Pod;
 use crate::cluster::Lab;
 use crate::exec::run_async;
-use anyhow::{Result, ensure};
+use crate::state::State;
+use anyhow::{Context as _, Result, ensure};
 use client::api::CreateVolumeRequest;
 use std::time::Duration;
 use tokio::process::Command;
@@ -37,10 +38,11 @@ fn name(node: u64) -> String {
 
 /// Writes to a filler volume until the pool of `node` is out of space.
 pub(super) async fn fill(lab: &Lab, node: u64) -> Result<()> {
+    let state = State::load(&lab.layout.dir)?.context("the lab no longer exists")?;
     let request = CreateVolumeRequest {
         name: name(node),
         // Larger than the pool, so the writes never reach the end.
-        size_bytes: 2 * lab.pool_bytes,
+        size_bytes: 2 * state.pool_bytes,
         repl: 1,
         preferred_nodes: vec![node],
         placement: "local".into(),

@@ -33,7 +33,7 @@ async fn s3_servers_store_backups_that_restic_restores() {
     ];
     for (kind, target) in servers {
         let server = site.sh(&format!("s3-server {kind} {kind}"));
-        site.target = target;
+        site.use_target(target);
         site.refused(
             "holdfast backup create db --target http://127.0.0.1:9000/typo",
             "target: the bucket",
@@ -52,7 +52,7 @@ async fn s3_servers_store_backups_that_restic_restores() {
     site.refused("holdfast backup probe", "Connection refused");
     site.sh("cd minio/certs; openssl req -x509 -newkey rsa:2048 -nodes -keyout private.key -out public.crt -subj /CN=s3 \
              -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE; s3-server minio ..");
-    site.target = "s3:https://127.0.0.1:9000/backups";
+    site.use_target("s3:https://127.0.0.1:9000/backups");
     site.sh("env | grep ^AWS_ >s3.env; AWS_ACCESS_KEY_ID= holdfast backup check --s3-credentials s3.env --ca-file minio/certs/public.crt");
     site.refused("holdfast backup probe", "CA_CERTIFICATE: ");
 }

@@ -144,7 +144,8 @@ async fn every_listed_backup_restores_and_nothing_is_left_behind() {
         Rounds { site, folder: "share", server, random: kit::Rng::new(0), listed: BTreeMap::new() };
     rounds.run(count - count / 4, &[Fault::Kill, Fault::Unmount, Fault::Full]).await;
     rounds.site.sh("umount target share");
-    (rounds.site.target, rounds.folder) = (S3, "minio/data/backups/lab");
+    rounds.site.use_target(S3);
+    rounds.folder = "minio/data/backups/lab";
     rounds.run(count / 4, &[Fault::KillServer, Fault::Kill]).await;
     assert_eq!(
         rounds.site.sh("holdfast --json snapshot list | jq length"),

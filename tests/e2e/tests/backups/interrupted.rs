@@ -14,7 +14,7 @@ async fn transfers_continue_where_they_stopped() {
     let mut site = Site::new(160).await;
     site.write(0, 160);
     site.sh("holdfast volume detach db; s3-server minio minio");
-    site.target = super::support::S3;
+    site.use_target(super::support::S3);
     let (expected, client) = (site.checksum("db"), site.lab.client(1).unwrap());
 
     throttle(&site, true);

@@ -26,7 +26,7 @@ fn in_database(site: &Site, device: &str, script: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_database_returns_after_every_object_was_deleted() {
     let mut site = Site::new(256).await;
-    site.target = "s3:http://127.0.0.1:9000/vault/home";
+    site.use_target("s3:http://127.0.0.1:9000/vault/home");
     let documented = |setup: &str, index| {
         let block = lab::runbook::block(SECTION, index).unwrap();
         site.sh(&format!("exec 2>&1; {ADMINISTRATOR}\n{setup}\n{block}"))

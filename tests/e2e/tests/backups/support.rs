@@ -38,6 +38,11 @@ impl Site {
         site
     }
 
+    /// Points the following commands at another target.
+    pub fn use_target(&mut self, target: &'static str) {
+        self.target = target;
+    }
+
     /// Runs in the hub's network namespace, whose processes end with the lab. `$DB` is the device.
     fn command(&self, script: &str) -> Command {
         let mut command = Command::new("nsenter");

@@ -128,13 +128,17 @@ async function seesLongNamesOnALaptop(page) {
   await holdfast("volume", "create", long, "--size", "64MiB");
   await eventually(() => holdfast("snapshot", "create", long, "--volume", long));
   await page.setViewportSize({ width: 1280, height: 800 });
+  await page.getByRole("link", { name: "Volumes", exact: true }).click();
+  await page.getByRole("searchbox").fill("");
+  const tooWide = [];
   for (const view of ["Volumes", "Snapshots", "Backups", "Events"]) {
     await page.getByRole("link", { name: view, exact: true }).click();
     await page.getByRole("link", { name: view, exact: true }).and(page.locator("[aria-current]")).waitFor();
     await shows(page.getByRole("table"), long);
     const hidden = await page.locator(".scrolls").evaluateAll((all) => all.map((table) => table.scrollWidth - table.clientWidth));
-    assert.equal(Math.max(...hidden), 0, `pixels of ${view} are off the screen`);
+    if (Math.max(...hidden) > 0) tooWide.push(`${view} by ${Math.max(...hidden)} px`);
   }
+  assert.deepEqual(tooWide, []);
 }
 
 async function usesASmallDarkScreen(page) {

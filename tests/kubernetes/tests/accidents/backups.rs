@@ -139,9 +139,9 @@ fn database_returns_from_a_scheduled_backup() {
         r#"--json snapshot list | jq -c 'map(.name | split("/")[0]) | sort'"#,
         r#"["holdfast-backup","schedule"]"#,
     );
-    // The next run is due on a leap day.
+    // The next run is due on a leap day, which begins an hour earlier in the example's time zone.
     schedule("0 0 29 2 *").unwrap();
-    shows(cluster, "backupschedule/nightly -o jsonpath={.status.nextTime}", "-02-29");
+    shows(cluster, "backupschedule/nightly -o jsonpath={.status.nextTime}", "-02-28T23:00");
     shows(cluster, "backupschedule/nightly -o jsonpath={.status.state}", "Idle");
     let taken: f64 = sh(cluster, &format!("{list} | jq '.[-1].unix_ms / 1000'")).parse().unwrap();
     let rows = Vec::from_iter(

@@ -12,6 +12,7 @@ use client::api::{
 };
 use serde::Serialize;
 use std::time::Duration;
+use types::ErrorCode;
 
 /// Limits concurrent moves, which compete with applications for disks and network.
 const MAX_CONCURRENT_MOVES: usize = 4;
@@ -70,18 +71,22 @@ pub async fn drain(
 /// [`Error::Blocked`] if replicas remain and none can move; [`Error::NoNode`]; [`Error::Cluster`].
 pub async fn step(client: &Client, node: u64) -> Result<Remaining, Error> {
     let cluster = client.get_cluster().await?;
-    let Survey { mut remaining, movable, mut blocked } = survey(&cluster, node)?;
+    let Survey { mut remaining, copied, movable, mut blocked } = survey(&cluster, node)?;
     let pools = cluster.nodes.iter().filter(|it| it.node == node).flat_map(|it| &it.pools);
     for pool in pools.filter(|pool| pool.mode() == PoolMode::Active) {
         client.set_pool_mode(&pool.pool_id, PoolMode::Cordoned).await?;
     }
     for volume in movable {
-        if remaining.moving.len() >= MAX_CONCURRENT_MOVES {
+        if remaining.moving.len() - copied >= MAX_CONCURRENT_MOVES {
             break;
         }
         let request = MoveReplicaRequest { volume_id: volume.volume_id.clone(), from: node, to: 0 };
         match client.move_replica(request).await {
             Ok(volume) => remaining.moving.push(volume.volume_id),
+            // It waits for a relative, whose data it can then share.
+            Err(error) if error.error_code() == Some(ErrorCode::VolumeNotReady) => {
+                remaining.moving.push(volume.volume_id.clone());
+            }
             Err(refusal @ client::Error::Status { .. }) => {
                 blocked.push(format!("{}: {}", label(volume), refusal.message()))
             }
@@ -97,6 +102,8 @@ pub async fn step(client: &Client, node: u64) -> Result<Remaining, Error> {
 #[derive(Default)]
 struct Survey<'c> {
     remaining: Remaining,
+    /// How many of the moving replicas have been replaced, and only wait to be released.
+    copied: usize,
     movable: Vec<&'c Volume>,
     blocked: Vec<String>,
 }
@@ -131,6 +138,8 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
                 ));
             } else if deleting || busy || replica.leaving || !replica.in_sync {
                 survey.remaining.moving.push(volume.volume_id.clone());
+                let is_replaced = replica.leaving && volume.replicas.iter().all(|it| it.in_sync);
+                survey.copied += usize::from(is_replaced);
             } else {
                 survey.movable.push(volume);
             }
@@ -163,7 +172,7 @@ mod tests {
         for (change, requested) in cases {
             let mut seen = healthy();
             change(&mut seen);
-            let Survey { remaining, movable, blocked } = survey(&seen.cluster, 2)?;
+            let Survey { remaining, movable, blocked, .. } = survey(&seen.cluster, 2)?;
             assert_eq!([movable.len(), remaining.moving.len(), blocked.len()], *requested);
             assert_eq!(remaining.replicas, 1);
         }

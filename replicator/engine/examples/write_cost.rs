@@ -46,6 +46,7 @@ fn config() -> EngineConfig {
         address: (node > 1).then(|| ([127, 0, 0, node], 1).into()),
         in_isr: true,
         node_down: false,
+        seed: None,
     };
     EngineConfig {
         cluster: Default::default(),

@@ -27,6 +27,9 @@ pub struct MemberSpec {
     /// Whether the node is marked as down, in which case an attach usually does not wait for it.
     /// This only affects speed; safety never depends on it (R8).
     pub node_down: bool,
+    /// The snapshot of another volume that the replica was cloned from, until it is in sync for the
+    /// first time. This only affects speed.
+    pub seed: Option<SnapshotId>,
 }
 
 /// An attachment that Raft has granted by committing `BeginAttach`.

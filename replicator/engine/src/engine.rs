@@ -54,6 +54,7 @@ use types::{Instant, IoError, REGION};
 ///     address: Some(([10, 0, 0, node], 7421).into()),
 ///     in_isr: true,
 ///     node_down: false,
+///     seed: None,
 /// };
 /// let mut engine = Engine::new(EngineConfig {
 ///     cluster: Default::default(),
@@ -379,7 +380,6 @@ impl Bus for Parts {
                 resync::restart_for_revert(self);
                 check::abort_all(self);
             }
-            Event::SnapshotTaken(snapshot, before) => self.resyncs.snapshot_taken(snapshot, before),
             Event::SnapshotEnded => {
                 foreground::release(self);
                 self.resyncs.start(&mut self.core);

@@ -4,6 +4,7 @@
 mod attach;
 mod checks;
 mod damage;
+mod differences;
 mod dirty;
 mod disk_errors;
 mod eras;

@@ -111,6 +111,7 @@ impl Link {
             Request::SyncPoint { .. }
             | Request::MarkIntent { .. }
             | Request::Changed { .. }
+            | Request::Differences { .. }
             | Request::Allocated { .. }
             | Request::Close { clean: false } => return free(Class::Immediate, Kind::Other),
             Request::Write { data, .. } => (Kind::Write, data.len() as u64),

@@ -27,6 +27,9 @@ pub struct NewReplica {
     /// The node and the pool that [`crate::placement::place`] chose.
     pub node: NodeId,
     pub pool: PoolId,
+    /// See [`crate::Replica::seed`]. The first replicas of a volume have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<SnapshotId>,
 }
 
 /// A replica as its pool has it, which may differ from its record.
@@ -486,7 +489,11 @@ impl Command {
     #[must_use]
     pub const fn since(&self) -> ClusterVersion {
         match self {
-            Self::RecordBackup { sequence: Some(_), .. } => ClusterVersion::INTEGRITY,
+            Self::RecordBackup { sequence: Some(_), .. }
+            | Self::AddReplica { replica: NewReplica { seed: Some(_), .. }, .. }
+            | Self::MoveReplica { to: NewReplica { seed: Some(_), .. }, .. } => {
+                ClusterVersion::INTEGRITY
+            }
             Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
             Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
                 ClusterVersion::INTEGRITY

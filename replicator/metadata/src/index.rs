@@ -29,6 +29,8 @@ pub enum VolumeKey {
     StatefulSet(String),
     /// Volumes whose unfinished creation or revert needs this snapshot.
     Source(SnapshotId),
+    /// Volumes with a replica that starts from this snapshot, and has not joined the ISR.
+    Seed(SnapshotId),
     Populating,
     Reverting,
     /// Volumes that are attached internally, or fenced and not yet sealed.
@@ -101,6 +103,7 @@ impl Record for Volume {
         let mut keys = Vec::with_capacity(12);
         for replica in self.replicas.values() {
             keys.extend([VolumeKey::Replica(replica.replica), VolumeKey::ReplicaOn(replica.node)]);
+            keys.extend(replica.seed.map(VolumeKey::Seed));
             let complete = self.is_replicated() && self.isr.contains(&replica.replica);
             if !complete || replica.state == ReplicaState::Deleting {
                 keys.push(VolumeKey::InTransit(replica.location()));

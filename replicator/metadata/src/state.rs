@@ -75,6 +75,10 @@ pub struct Replica {
     /// When the replica last left the ISR. `None` if it is a member, never was one, or if that is
     /// not known.
     pub left: Option<Left>,
+    /// A snapshot of another volume, as a clone of which the replica starts if its pool has it. The
+    /// replica may contain that volume's data until it joins the ISR, which clears this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<SnapshotId>,
 }
 
 impl Replica {

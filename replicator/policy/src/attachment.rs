@@ -57,6 +57,7 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
                 address,
                 in_isr: volume.isr.contains(&replica.replica),
                 node_down: state.is_unavailable(replica),
+                seed: replica.seed,
             })
         })
         .collect()

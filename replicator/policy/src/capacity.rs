@@ -5,9 +5,12 @@
 //! state and the latest heartbeats, so they cannot leak, and a new leader finds the same ones. They
 //! hold only against other targets: if volumes in use take the space, the target must yield.
 
+use crate::sharing::Shares;
 use core::cell::RefCell;
 use metadata::placement::Free;
-use metadata::{Lifecycle, Location, Replica, ReplicaState, State, Volume, VolumeKey};
+use metadata::{
+    ClusterVersion, Lifecycle, Location, Replica, ReplicaState, State, Volume, VolumeKey,
+};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use store::{PoolStats, ReplicaInfo};
@@ -36,6 +39,7 @@ pub struct Pool {
     pub snapshots: u64,
     /// The epoch that each replica has sealed. Empty before cluster version 3.
     pub sealed: BTreeMap<ReplicaId, u64>,
+    pub shares: Shares,
 }
 
 impl Pool {
@@ -52,7 +56,23 @@ impl Pool {
             .collect();
         let snapshots = replicas.iter().map(|r| r.snapshots.len() as u64).sum();
         let sealed = replicas.iter().map(|r| (r.replica, r.sealed.0)).collect();
-        Self { free, reserve, allocated, available, limited, snapshots, sealed }
+        let shares = Shares::of(replicas);
+        Self { free, reserve, allocated, available, limited, snapshots, sealed, shares }
+    }
+
+    /// Leaves out what the leader of a cluster of this `version` may not understand (R33).
+    #[must_use]
+    pub fn for_version(self, version: ClusterVersion) -> Self {
+        if version >= ClusterVersion::INTEGRITY {
+            return self;
+        }
+        Self { sealed: BTreeMap::new(), shares: Shares::default(), ..self }
+    }
+
+    /// The bytes of `replica` that its head does not share with another replica.
+    pub(crate) fn unshared(&self, replica: ReplicaId) -> Option<u64> {
+        let shared = self.shares.replicas.get(&replica).map_or(0, |share| share.head);
+        Some(self.allocated.get(&replica)?.saturating_sub(shared))
     }
 
     /// Whether the pool has `replica`, and not in an image that is older than its record (R11).
@@ -173,18 +193,18 @@ impl<'s> Reservations<'s> {
         let (mut targets, mut freeing) = (Vec::new(), 0);
         for volume in self.state.volumes.find(VolumeKey::InTransit(at)) {
             for replica in volume.replicas.values().filter(|replica| replica.location() == at) {
-                let allocated = self.allocated(replica).unwrap_or(0);
+                let unshared = self.unshared(replica).unwrap_or(0);
                 if volume.lifecycle == Lifecycle::Deleting
                     || replica.state == ReplicaState::Deleting
                 {
-                    freeing += allocated;
+                    freeing += unshared;
                 } else if is_target(volume, replica) && !replica.paused {
                     let (new, missing) = (is_new(volume, replica), self.missing(volume, replica));
                     let unbounded = volume.is_importing() && volume.source_bytes == 0;
                     let target = Target {
                         replica: replica.replica,
                         missing,
-                        yields: if new { allocated } else { 0 },
+                        yields: if new { unshared } else { 0 },
                     };
                     // Redundancy comes first, then the target that is nearest to its end, if that is known.
                     targets.push(((new, !volume.degraded(), unbounded, missing), target));
@@ -219,7 +239,17 @@ impl<'s> Reservations<'s> {
         in_sync.filter_map(|replica| self.allocated(replica)).max()
     }
 
+    pub(crate) fn unshared(&self, replica: &Replica) -> Option<u64> {
+        usage(self.pools, replica.location())?.unshared(replica.replica)
+    }
+
     fn missing(&self, volume: &Volume, replica: &Replica) -> u64 {
+        if replica.seed.is_some() {
+            // What the source shares in its pool, the target gets from its seed.
+            let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+            let need = in_sync.filter_map(|source| self.unshared(source)).min();
+            return need.unwrap_or(0).saturating_sub(self.unshared(replica).unwrap_or(0));
+        }
         self.need(volume).unwrap_or(0).saturating_sub(self.allocated(replica).unwrap_or(0))
     }
 

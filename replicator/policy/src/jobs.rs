@@ -216,6 +216,13 @@ impl Jobs {
             let start_fails =
                 own_error.is_some() || self.failed_targets.contains_key(&volume.volume);
             for (kind, subject) in jobs_of(state, volume, start_fails, unix_ms) {
+                let has_no_target = matches!(subject, Subject::Volume(_));
+                if matches!(kind, Kind::Move | Kind::Drain)
+                    && has_no_target
+                    && waits_for_relatives(volume, targets)
+                {
+                    continue;
+                }
                 let mut report = reports.get(&subject).copied().cloned().unwrap_or_default();
                 if kind == Kind::Restore {
                     report.done = restored(volume, targets);
@@ -279,6 +286,12 @@ impl Jobs {
         }
         pools
     }
+}
+
+/// Whether the move of `volume` depends on those of its relatives, which are jobs of their own.
+fn waits_for_relatives(volume: &Volume, targets: &Targets<'_>) -> bool {
+    let is_followed = |replica: &Replica| replica.leaving && targets.is_followed(volume, replica);
+    targets.awaited_relative(volume).is_some() || volume.replicas.values().any(is_followed)
 }
 
 /// Whether a replica of `volume` has failed in a working pool before it was ever in sync.

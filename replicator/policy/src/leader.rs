@@ -46,6 +46,10 @@ const OFFLINE_REBUILD_DELAY: Duration = Duration::from_secs(10);
 /// remaining replicas are outdated too, their nodes report that within this time.
 const VACATE_DELAY: Duration = Duration::from_secs(10);
 
+/// How long a replica that has been moved out of a cordoned pool stays there for its relatives. A drain
+/// begins its next move within this time.
+const FOLLOW_DELAY: Duration = Duration::from_secs(5);
+
 /// A round ends after this many volumes, or when its placements have compared this many pools. The
 /// next round continues behind it, so that the size of an outage delays no heartbeat or fence.
 const ROUND_VOLUMES: usize = 256;
@@ -431,6 +435,12 @@ impl HeartbeatTable {
             // may not know yet that it was rolled back (R32).
             replace::Action::Release { replica, .. } => {
                 let due = since(Wait::Removal(replica));
+                let may_be_followed = |entry| self.targets(state).may_be_followed(record, entry);
+                if now.since(due) < FOLLOW_DELAY
+                    && record.replicas.get(&replica).is_some_and(may_be_followed)
+                {
+                    return false;
+                }
                 let since = self.worklist.nodes_changed.map_or(due, |changed| changed.max(due));
                 let kept = record.isr.iter().filter(|member| **member != replica);
                 let kept = kept.filter_map(|member| record.replicas.get(member));

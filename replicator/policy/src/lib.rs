@@ -10,6 +10,7 @@ pub mod attachment;
 pub mod authorization;
 pub mod capacity;
 pub mod catalog;
+pub mod family;
 pub mod fence;
 pub mod group;
 pub mod jobs;
@@ -28,6 +29,7 @@ pub mod replace;
 mod salvage_tests;
 #[cfg(test)]
 mod several_pools_tests;
+pub mod sharing;
 pub mod snapshot;
 pub mod targets;
 #[cfg(test)]

@@ -284,7 +284,7 @@ pub fn plan_for(
 }
 
 /// The task for a replica that is being created. The first ISR members of a volume with a source must be
-/// clones of it. Any other replica starts empty.
+/// clones of it. Any other replica starts from its seed if that is still there, and else empty.
 fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
     let Replica { replica, incarnation, size, .. } = *record;
     let snapshot =
@@ -293,7 +293,11 @@ fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
     if snapshot.is_some() && source.is_none() {
         return Task::Fail { replica, reason: "its source is no longer in the pool".to_owned() };
     }
-    Task::Create { volume: volume.volume, replica, incarnation, size, source }
+    let is_usable = |seed: &&Snapshot| seed.state == SnapshotState::Ready && seed.size <= size;
+    let seed = record.seed.and_then(|id| state.snapshots.get(&id)).filter(is_usable);
+    let seed = seed
+        .and_then(|it| Some((state.clone_source(it.snapshot, record.location())?, it.snapshot)));
+    Task::Create { volume: volume.volume, replica, incarnation, size, source: source.or(seed) }
 }
 
 /// Whether `found` is everything that the metadata know of the failed replica `record`.

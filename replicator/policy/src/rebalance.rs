@@ -23,7 +23,9 @@ use metadata::placement::{
     Load, NEARLY_FULL_PERCENT, group_replicas, has_class, headroom, ineligible, is_stable, ratio,
     siblings,
 };
-use metadata::{Attachment, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume};
+use metadata::{
+    Attachment, ClusterVersion, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
+};
 use std::collections::BTreeMap;
 use types::{Instant, NodeId};
 
@@ -184,16 +186,6 @@ fn is_moving(state: &State, volume: &Volume) -> bool {
         && (volume.isr.len() > volume.repl as usize || volume.replicas.values().any(active))
 }
 
-/// Whether the pool of `replica` still has the volume or snapshot that `volume` was created from.
-fn is_beside_its_source(state: &State, volume: &Volume, replica: &Replica) -> bool {
-    let source = match volume.source {
-        Some(metadata::Source::Clone { volume, .. }) => Some(volume),
-        other => other.and_then(|it| state.snapshots.get(&it.snapshot()?)).map(|it| it.volume),
-    };
-    let source = source.and_then(|id| state.volumes.get(&id));
-    source.is_some_and(|it| it.replicas.values().any(|other| other.pool == replica.pool))
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
     Relief,
@@ -257,10 +249,13 @@ impl<'s> Search<'s> {
     ) -> Option<Candidate<'s>> {
         let state = self.targets.state;
         let busy = volume.internal || volume.expanding.is_some() || volume.unconfirmed;
-        // Moving a clone away from its source would take space instead of freeing it.
-        let shares = reason != Reason::Locality && is_beside_its_source(state, volume, replica);
+        // Moving a clone or its source away from the other would take space instead of freeing it. Before
+        // version 3, the pools do not report what they share.
+        let may_share = state.version < ClusterVersion::INTEGRITY
+            && volume.source.is_some_and(|source| source.snapshot().is_some());
+        let shares = may_share || self.targets.is_mostly_shared(replica);
         if busy
-            || shares
+            || shares && reason != Reason::Locality
             || !is_stable(state, volume)
             || volume.attachment.attached_node().is_some_and(|node| state.is_down(node))
         {

@@ -132,6 +132,15 @@ impl Action {
         }
     }
 
+    /// The pool in which this action adds a replica, if it does.
+    #[must_use]
+    pub const fn destination(&self) -> Option<Location> {
+        match self {
+            Self::Add { to, .. } | Self::Move { to, .. } => Some(*to),
+            _ => None,
+        }
+    }
+
     /// The Raft command for this action, or `None` if it is a request to a node. `new` generates
     /// the ids of a new replica.
     pub fn command(self, new: impl FnOnce(Location) -> NewReplica) -> Option<Command> {
@@ -274,12 +283,16 @@ impl<'s> View<'s> {
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            return self.remove_surplus(staying).or_else(|| self.relocate(targets));
+            return self.remove_surplus(staying, targets).or_else(|| self.relocate(targets));
         }
         // A rebuild needs an engine and a reachable source.
         targets.sources(self.volume).next()?;
         if let Some(action) = self.pause_or_resume(targets).or_else(|| self.vacate(gone, targets)) {
             return Some(action);
+        }
+        let has_target = self.replicas().any(|r| self.rebuildable(r));
+        if !has_target && targets.awaited_relative(self.volume).is_some() {
+            return None;
         }
         if self.attached_node().is_none() {
             return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
@@ -404,7 +417,7 @@ impl<'s> View<'s> {
     }
 
     /// Chooses a surplus replica to remove, once the desired number are in sync.
-    fn remove_surplus(self, staying: usize) -> Option<Action> {
+    fn remove_surplus(self, staying: usize, targets: &Targets<'_>) -> Option<Action> {
         let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
         let surplus = |r: &&Replica| !self.in_isr(r) && r.state != ReplicaState::Deleting;
         if let Some(Replica { replica, .. }) = self.replicas().find(surplus).copied() {
@@ -436,8 +449,8 @@ impl<'s> View<'s> {
             others.count() >= self.volume.repl as usize
         };
         let all = self.replicas().filter(dispensable).filter(enough);
-        let Replica { replica, .. } = *all.min_by_key(order)?;
-        Some(Action::Release { volume, replica, isr_version })
+        let released = all.min_by_key(order).filter(|r| !targets.is_followed(self.volume, r))?;
+        Some(Action::Release { volume, replica: released.replica, isr_version })
     }
 
     /// Moves one replica at a time out of a draining pool, into the allowed topology, or to a pool of
@@ -448,6 +461,9 @@ impl<'s> View<'s> {
         }
         let wrong = |r: &&Replica| self.stays(r) && self.suitability(r.location()) != (true, true);
         let mut wrong: Vec<_> = self.replicas().filter(wrong).collect();
+        if wrong.is_empty() || targets.awaited_relative(self.volume).is_some() {
+            return None;
+        }
         wrong.sort_by_key(|r| self.suitability(r.location()));
         wrong.into_iter().find_map(|old| {
             let from = old.replica;

@@ -26,6 +26,7 @@ fn found(node: u64, number: u32, members: &[u64]) -> ReplicaInfo {
         clean: false,
         snapshots: Vec::new(),
         snapshots_only: false,
+        family: None,
         ..ReplicaInfo::default()
     }
 }
@@ -156,6 +157,7 @@ fn orphan_beside_a_new_replica_is_adopted_with_its_own_snapshots() {
         incarnation: incarnation(9),
         node: NodeId(1),
         pool: pool(1),
+        seed: None,
     };
     cluster.done(Command::AddReplica { volume: VOLUME, added: 0, replica: new });
     let catalog = cluster.catalog(Some(&catalog), &newer);

@@ -15,7 +15,13 @@ fn second() -> Location {
 }
 
 fn new(Location { node, pool }: Location) -> NewReplica {
-    NewReplica { replica: replica(SECOND), incarnation: incarnation(SECOND), node, pool }
+    NewReplica {
+        replica: replica(SECOND),
+        incarnation: incarnation(SECOND),
+        node,
+        pool,
+        seed: None,
+    }
 }
 
 /// Gives node 1 a second pool, and its first one this size.

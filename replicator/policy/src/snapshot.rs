@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::family::arriving;
 use metadata::{
     Attachment, Command, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotKey, SnapshotState,
     State, Volume, VolumeKey,
@@ -23,7 +24,7 @@ pub enum Action {
     },
     /// Abort an attempt whose leader is gone.
     Abort { snapshot: SnapshotId },
-    /// Delete the hidden snapshot of a clone that is complete or was never created.
+    /// Delete a hidden snapshot that nothing needs any more.
     Drop { snapshot: SnapshotId },
 }
 
@@ -50,7 +51,7 @@ pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
         let snapshot = record.snapshot;
         match record.state {
             SnapshotState::Creating => Some(Action::Abort { snapshot }),
-            SnapshotState::Ready if record.hidden && state.depending_on(snapshot).is_none() => {
+            SnapshotState::Ready if record.hidden && !is_needed(state, snapshot) => {
                 Some(Action::Drop { snapshot })
             }
             SnapshotState::Ready | SnapshotState::Deleting => None,
@@ -59,6 +60,15 @@ pub fn plan(state: &State, own: &BTreeSet<SnapshotId>) -> Vec<Action> {
     snapshots
         .chain(state.volumes.find(VolumeKey::Reverting).filter_map(|volume| revert(state, volume)))
         .collect()
+}
+
+/// Whether a volume is being created from `snapshot` or reverted to it, or a replica is being built on it.
+fn is_needed(state: &State, snapshot: SnapshotId) -> bool {
+    let is_seed = state
+        .volumes
+        .find(VolumeKey::Seed(snapshot))
+        .any(|volume| arriving(state, volume).any(|replica| replica.seed == Some(snapshot)));
+    is_seed || state.depending_on(snapshot).is_some()
 }
 
 fn revert(state: &State, volume: &Volume) -> Option<Action> {

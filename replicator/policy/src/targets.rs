@@ -6,12 +6,19 @@
 mod tests;
 
 use crate::capacity::{self, Pools, Reservations, Shortage};
+use crate::family::{Family, Seed, arriving};
 use crate::paths::BrokenPaths;
 use crate::snapshot::readable_replicas;
 use core::cell::Cell;
 use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
-use metadata::{Command, Lifecycle, Location, Replica, ReplicaState, Snapshot, State, Volume};
-use types::{ErrorCode, NodeId, SnapshotId, format_size};
+use metadata::{
+    Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, Snapshot, State, Volume,
+};
+use std::collections::BTreeMap;
+use types::{ErrorCode, NodeId, SnapshotId, VolumeId, format_size};
+
+/// This many relatives of a volume cost as much to look at as one pool.
+const RELATIVES_PER_POOL: usize = 16;
 
 /// What keeps data from being copied to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,12 +150,21 @@ impl<'s> Targets<'s> {
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
         let snapshots = request.volume.map_or(0, |volume| self.state.snapshots_of(volume).count());
+        let mut saved: BTreeMap<Location, u64> = BTreeMap::new();
+        if let Some(volume) = request.volume.and_then(|id| self.state.volumes.get(&id)) {
+            for (at, bytes) in self.family(volume).pools() {
+                let most = saved.entry(at).or_default();
+                *most = bytes.max(*most);
+            }
+        }
         for at in eligible(self.state, &request).filter(|at| !request.sharing.contains(&at.pool)) {
             obstacles.extend(self.snapshot_limit(at, snapshots).map(|it| (at, it)));
             let Some(data) = data else { continue };
-            let space = || self.reservations.refusal(at, data.bytes).map(Obstacle::Space);
+            let needed = data.bytes.saturating_sub(saved.get(&at).copied().unwrap_or(0));
+            let space = || self.reservations.refusal(at, needed).map(Obstacle::Space);
             obstacles.extend(self.path(data.sender, at.node).or_else(space).map(|it| (at, it)));
         }
+        request.sharing.extend(saved.keys().map(|at| at.pool));
         request.exclude_pools.extend(obstacles.iter().map(|(at, _)| at.pool));
         place(self.state, &request).map_err(|error| {
             let nodes = shortfalls(self.state, &request);
@@ -164,6 +180,53 @@ impl<'s> Targets<'s> {
             }
             Refusal::Data { code: first.code(), nodes: all.join("; ") }
         })
+    }
+
+    fn family<'v>(&self, volume: &'v Volume) -> Family<'v>
+    where
+        's: 'v,
+    {
+        let family = Family::of(self.state, self.pools, volume);
+        self.compared.set(self.compared() + family.len() / RELATIVES_PER_POOL);
+        family
+    }
+
+    /// What a new replica of `volume` in pool `at` should start from, if not from zeros.
+    #[must_use]
+    pub fn seed(&self, volume: &Volume, at: Location) -> Option<Seed> {
+        self.family(volume).seed(at)
+    }
+
+    /// The relative that is copied before `volume` gets another replica, so that the two can share.
+    #[must_use]
+    pub fn awaited_relative(&self, volume: &Volume) -> Option<VolumeId> {
+        self.family(volume).awaited().map(|relative| relative.volume)
+    }
+
+    /// Whether `replica` has to stay until a relative in its pool has been copied from a seed of `volume`.
+    pub(crate) fn is_followed(&self, volume: &Volume, replica: &Replica) -> bool {
+        let is_from_volume = |target: &Replica| {
+            let seed = target.seed.and_then(|id| self.state.snapshots.get(&id));
+            seed.is_some_and(|seed| seed.volume == volume.volume)
+        };
+        let family = self.family(volume);
+        let mut confined = family.confined_to(replica.location());
+        confined.any(|relative| arriving(self.state, relative).any(is_from_volume))
+    }
+
+    /// Whether a drain may be about to move a relative for which [`Self::is_followed`] would hold.
+    pub(crate) fn may_be_followed(&self, volume: &Volume, replica: &Replica) -> bool {
+        let at = replica.location();
+        let pool = self.state.nodes.get(&at.node).zip(self.state.pool(at));
+        pool.is_some_and(|(node, pool)| node.mode(pool) != PoolMode::Active)
+            && self.family(volume).confined_to(at).next().is_some()
+    }
+
+    /// Whether most of the data of `replica` would stay in its pool if it left.
+    pub(crate) fn is_mostly_shared(&self, replica: &Replica) -> bool {
+        let pool = capacity::usage(self.pools, replica.location());
+        let share = pool.and_then(|pool| pool.shares.replicas.get(&replica.replica));
+        share.zip(self.allocated(replica)).is_some_and(|(share, all)| share.most > all / 2)
     }
 
     /// The obstacle if a pool cannot take `more` snapshots, or none at all.

@@ -124,6 +124,7 @@ impl Cluster {
             incarnation: incarnation(*node),
             node: NodeId(*node),
             pool: pool(*node),
+            seed: None,
         };
         self.done(Command::CreateVolume {
             volume: VOLUME,

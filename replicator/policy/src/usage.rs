@@ -2,23 +2,30 @@
 //! replicas whose figures differ from the last report that the leader has acknowledged.
 
 use crate::capacity::{NodePools, Pool};
+use crate::sharing::{Share, Shares};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use types::{PoolId, ReplicaId};
 
 /// The entries of a map that have changed, with `None` for a removed one.
-type Difference = Vec<(ReplicaId, Option<u64>)>;
+type Difference<T = u64> = Vec<(ReplicaId, Option<T>)>;
 
-fn difference(old: &BTreeMap<ReplicaId, u64>, new: &BTreeMap<ReplicaId, u64>) -> Difference {
-    let changed = new.iter().filter(|(id, bytes)| old.get(id) != Some(bytes));
+fn difference<T: Copy + PartialEq>(
+    old: &BTreeMap<ReplicaId, T>,
+    new: &BTreeMap<ReplicaId, T>,
+) -> Difference<T> {
+    let changed = new.iter().filter(|(id, value)| old.get(id) != Some(value));
     let removed = old.keys().filter(|id| !new.contains_key(id));
-    changed.map(|(id, bytes)| (*id, Some(*bytes))).chain(removed.map(|id| (*id, None))).collect()
+    changed.map(|(id, value)| (*id, Some(*value))).chain(removed.map(|id| (*id, None))).collect()
 }
 
-fn patched(mut map: BTreeMap<ReplicaId, u64>, difference: Difference) -> BTreeMap<ReplicaId, u64> {
-    for (id, bytes) in difference {
-        match bytes {
-            Some(bytes) => map.insert(id, bytes),
+fn patched<T>(
+    mut map: BTreeMap<ReplicaId, T>,
+    difference: Difference<T>,
+) -> BTreeMap<ReplicaId, T> {
+    for (id, value) in difference {
+        match value {
+            Some(value) => map.insert(id, value),
             None => map.remove(&id),
         };
     }
@@ -36,6 +43,10 @@ struct PoolReport {
     snapshots: u64,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sealed: Difference,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    shares: Difference<Share>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    common: Difference,
 }
 
 /// The usage in one heartbeat. Versions count the changes within one run of the node's daemon.
@@ -74,9 +85,13 @@ impl Report {
             let allocated = patched(old.allocated, report.allocated);
             let limited = patched(old.limited, report.limited);
             let sealed = patched(old.sealed, report.sealed);
+            let shares = Shares {
+                replicas: patched(old.shares.replicas, report.shares),
+                common: patched(old.shares.common, report.common),
+            };
             pools.insert(
                 id,
-                Pool { free, reserve, allocated, available, limited, snapshots, sealed },
+                Pool { free, reserve, allocated, available, limited, snapshots, sealed, shares },
             );
         }
         self.version
@@ -102,11 +117,18 @@ impl Reporter {
         let (before, none) = (base.and(before).unwrap_or_default(), Pool::default());
         let report = |(id, new): (&PoolId, &Pool)| {
             let old = before.get(id).unwrap_or(&none);
-            let Pool { free, reserve, available, snapshots, .. } = *new;
-            let allocated = difference(&old.allocated, &new.allocated);
-            let limited = difference(&old.limited, &new.limited);
-            let sealed = difference(&old.sealed, &new.sealed);
-            (*id, PoolReport { free, reserve, available, allocated, limited, snapshots, sealed })
+            let report = PoolReport {
+                free: new.free,
+                reserve: new.reserve,
+                available: new.available,
+                allocated: difference(&old.allocated, &new.allocated),
+                limited: difference(&old.limited, &new.limited),
+                snapshots: new.snapshots,
+                sealed: difference(&old.sealed, &new.sealed),
+                shares: difference(&old.shares.replicas, &new.shares.replicas),
+                common: difference(&old.shares.common, &new.shares.common),
+            };
+            (*id, report)
         };
         let pools = self.pools.iter().filter(|_| base != Some(self.version)).map(report).collect();
         Report { base, version: self.version, pools }

@@ -60,10 +60,7 @@ impl Meter {
             // Asked together, so that the free space and the allocations are of one moment.
             let (stats, replicas) =
                 tokio::try_join!(disk.data.pool(), disk.data.replicas()).ok()?;
-            let mut pool = Pool::of(&stats, &replicas);
-            if node.meta.state().version < ClusterVersion::INTEGRITY {
-                pool.sealed.clear();
-            }
+            let pool = Pool::of(&stats, &replicas).for_version(node.meta.state().version);
             Some((stats.pool, pool))
         });
         Some(join_all(usage).await.into_iter().flatten().collect())

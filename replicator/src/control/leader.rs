@@ -5,6 +5,7 @@
 //! [`policy::leader`] decides what to do; this module executes it.
 
 use super::node::{Node, new_replica};
+use super::seed::additional_replica;
 use super::status::CommandError;
 use super::steps::{Ended, Pace, Steps};
 use core::time::Duration;
@@ -199,14 +200,16 @@ async fn replace_replica(node: &Arc<Node>, action: replace::Action) -> Ended {
         return Ended::Again;
     }
     tracing::info!(node = %node.config.node, ?action, "replacing a replica");
-    match action {
-        replace::Action::RebuildOffline { volume, node: at, .. } => {
-            rebuild_offline(node, volume, at).await
-        }
-        action => match action.command(new_replica) {
-            Some(proposal) => command(node, proposal).await,
-            None => Ended::Done,
-        },
+    if let replace::Action::RebuildOffline { volume, node: at, .. } = action {
+        return rebuild_offline(node, volume, at).await;
+    }
+    let added = match action.destination() {
+        Some(at) => Some(additional_replica(node, action.volume(), at).await),
+        None => None,
+    };
+    match action.command(|at| added.as_ref().map_or_else(|| new_replica(at), |(new, _)| *new)) {
+        Some(proposal) => command(node, proposal).await,
+        None => Ended::Done,
     }
 }
 

@@ -47,6 +47,7 @@ mod reconcile;
 mod recovery;
 mod reopen;
 mod salvage;
+mod seed;
 mod server;
 mod service;
 mod snapshot_names;

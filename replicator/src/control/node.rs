@@ -140,6 +140,7 @@ pub(super) fn new_replica(Location { node, pool }: Location) -> NewReplica {
         incarnation: Incarnation(Uuid::new_v4()),
         node,
         pool,
+        seed: None,
     }
 }
 

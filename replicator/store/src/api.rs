@@ -228,6 +228,18 @@ pub struct ReplicaInfo {
     pub snapshots: Vec<SnapshotId>,
     /// The head was discarded by [`Admin::KeepSnapshotsOnly`].
     pub snapshots_only: bool,
+    /// `None` if no clone or source of it is in the pool.
+    #[serde(skip)]
+    pub family: Option<FamilyInfo>,
+}
+
+/// Replicas of one pool that may share extents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FamilyInfo {
+    /// One of them, the same for all.
+    pub representative: ReplicaId,
+    /// Bytes of the pool that they occupy together.
+    pub allocated: u64,
 }
 
 impl ReplicaInfo {

@@ -45,8 +45,8 @@ mod state;
 mod store;
 
 pub use api::{
-    Admin, BlockLocation, Event, Input, IoId, IoResult, MAX_SESSION_OPS, Output, PoolStats,
-    ReplicaInfo, SessionId, Usage,
+    Admin, BlockLocation, Event, FamilyInfo, Input, IoId, IoResult, MAX_SESSION_OPS, Output,
+    PoolStats, ReplicaInfo, SessionId, Usage,
 };
 pub use error::{OpenError, StoreError};
 pub use format::lost::{MarkerSecret, lost_block_offset};

@@ -2,7 +2,7 @@
 
 use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
 
-use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo, Usage};
+use crate::api::{BlockLocation, FamilyInfo, Input, Output, PoolStats, ReplicaInfo, Usage};
 use crate::error::OpenError;
 use crate::format::layout::Region;
 use crate::format::layout::ReplicaIndex;
@@ -176,6 +176,10 @@ impl Store {
                 clean: replica.in_use.is_none(),
                 snapshots: snapshots.iter().map(|s| s.snapshot).collect(),
                 snapshots_only: replica.snapshots_only,
+                family: versions.occupied_by_family().map(|extents| FamilyInfo {
+                    representative: state[versions.family().representative()].attrs().replica,
+                    allocated: bytes(extents),
+                }),
             }
         };
         indices.map(info).collect()

@@ -122,6 +122,7 @@ impl DataNodes {
             address: (index != at).then_some(node.address),
             in_isr: self.isr.contains(&node.replica),
             node_down: false,
+            seed: None,
         };
         self.nodes.iter().enumerate().map(member).collect()
     }

@@ -327,7 +327,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
-        kind::CHANGED | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
+        kind::CHANGED | kind::DIFFERENCES | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
         kind::REPAIR_CHECKSUM => ("16", |len| len == SNAPSHOT_LEN),
         kind::REPAIR => ("4112", |len| len == types::BLOCK as usize + SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
@@ -358,7 +358,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::REPAIR_CHECKSUM => {
+        kind::SEAL..=kind::DIFFERENCES => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -448,6 +448,11 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::ALLOCATED => Request::Allocated {
             snapshot: (!payload.is_empty()).then(|| snapshot(&payload)),
             count: narrow("region count", fields.a)?,
+            first: narrow("first region", fields.b)?,
+        },
+        kind::DIFFERENCES => Request::Differences {
+            snapshot: flagged(0, 0),
+            base: flagged(1, SNAPSHOT_LEN),
             first: narrow("first region", fields.b)?,
         },
         kind::CHECK => Request::Check {

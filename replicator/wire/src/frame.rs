@@ -19,7 +19,7 @@
 
 use crate::message::{Hello, Reply, Request, WireError};
 use core::ops::Range;
-use types::{Buf, BufMut, NodeId, crc32c};
+use types::{Buf, BufMut, NodeId, SnapshotId, crc32c};
 
 /// Length of the header in bytes.
 pub const HEADER: usize = 64;
@@ -78,6 +78,7 @@ pub(crate) mod kind {
     pub const MARK_LOST: u8 = 27;
     pub const UNVERIFIED: u8 = 28;
     pub const REPAIR_CHECKSUM: u8 = 29;
+    pub const DIFFERENCES: u8 = 30;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -345,14 +346,14 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             Fields { kind: kind::CHANGED, b: u64::from(*first), ..none },
             Some(Buf::copy_of([*snapshot.as_bytes(), *base.as_bytes()].as_flattened())),
         ),
+        Request::Differences { snapshot, base, first } => {
+            let (small, ids) = optional_ids(*snapshot, *base);
+            (Fields { kind: kind::DIFFERENCES, small, b: u64::from(*first), ..none }, Some(ids))
+        }
         Request::Check { snapshot, base, offset, len, trust } => {
-            let small = u8::from(snapshot.is_some())
-                | u8::from(base.is_some()) << 1
-                | u8::from(*trust) << 2;
-            let ids = [snapshot, base].map(|id| *id.unwrap_or_default().as_bytes());
-            let fields =
-                Fields { kind: kind::CHECK, small, a: *offset, b: u64::from(*len), ..none };
-            (fields, Some(Buf::copy_of(ids.as_flattened())))
+            let (present, ids) = optional_ids(*snapshot, *base);
+            let small = present | u8::from(*trust) << 2;
+            (Fields { kind: kind::CHECK, small, a: *offset, b: u64::from(*len), ..none }, Some(ids))
         }
         Request::Repair { snapshot, offset, data } => {
             // The data come first, so that they stay aligned.
@@ -382,6 +383,13 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             snapshot.map(|snapshot| Buf::copy_of(snapshot.as_bytes())),
         ),
     }
+}
+
+/// Returns one bit for each id that is present, and a payload with both.
+fn optional_ids(snapshot: Option<SnapshotId>, base: Option<SnapshotId>) -> (u8, Buf) {
+    let present = u8::from(snapshot.is_some()) | u8::from(base.is_some()) << 1;
+    let ids = [snapshot, base].map(|id| *id.unwrap_or_default().as_bytes());
+    (present, Buf::copy_of(ids.as_flattened()))
 }
 
 fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {

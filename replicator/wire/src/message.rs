@@ -163,8 +163,18 @@ pub enum Request {
     },
     /// Like [`Request::Allocated`], for the regions of `snapshot` that may differ from `base`.
     Changed { base: SnapshotId, snapshot: SnapshotId, first: u32 },
+    /// Lists the chunks in which a version may differ from `base`, in a [`Reply::Dirty`] without a sync
+    /// point. It reads no data. This and the next five requests need [`SealInfo::checks`].
+    Differences {
+        /// `None` for the current content.
+        snapshot: Option<SnapshotId>,
+        /// A snapshot of the replica, or of a clone or source of it in its pool. `None` for zeros.
+        base: Option<SnapshotId>,
+        /// The region index to start at.
+        first: u32,
+    },
     /// Reads a range and reports the state of each block in a [`Reply::Blocks`]. Damage does not fail
-    /// the request. This and the next three requests need [`SealInfo::checks`].
+    /// the request.
     Check {
         /// `None` for the current content, to which no write may be in flight in this range.
         snapshot: Option<SnapshotId>,
@@ -213,7 +223,8 @@ pub struct SealInfo {
     pub clean: bool,
     /// [`IsrMark::write_back`] of the replica's mark.
     pub write_back: bool,
-    /// Whether the replica supports [`Request::Check`], which those of 0.3.0 do not.
+    /// Whether the replica supports [`Request::Check`] and [`Request::Differences`], which those of
+    /// 0.3.0 do not.
     pub checks: bool,
     /// Whether [`Request::Unverified`] would list any region.
     pub unverified: bool,
@@ -313,6 +324,7 @@ impl Request {
                 | Self::Hash { .. }
                 | Self::Intents { .. }
                 | Self::Dirty { .. }
+                | Self::Differences { .. }
                 | Self::ReadSnapshot { .. }
                 | Self::HashSnapshot { .. }
                 | Self::Check { .. }
@@ -348,7 +360,7 @@ pub enum Reply {
         /// The first region that this reply does not cover; `None` at the end.
         next: Option<u32>,
     },
-    /// To [`Request::Dirty`]: the chunks that have changed recently.
+    /// To [`Request::Dirty`] and [`Request::Differences`]: the chunks that have changed.
     Dirty {
         /// The last sync point, provided that the replica also received the previous one and has
         /// tracked every change since that one.

@@ -51,6 +51,7 @@ fn frames() -> Vec<Frame> {
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },
+        Request::Differences { snapshot: None, base: Some(snapshot), first: 9 },
     ];
     let replies = [
         Reply::Sealed(SealInfo {

@@ -27,6 +27,7 @@ pub fn new_replica(Location { node, pool }: Location) -> NewReplica {
         incarnation: Incarnation(Uuid::new_v4()),
         node,
         pool,
+        seed: None,
     }
 }
 

@@ -27,6 +27,8 @@ pub enum Counter {
     OfflineRebuilds,
     /// Replicas of clones that were compared with their snapshot.
     Restores,
+    /// Replicas that were added as clones of another volume.
+    Seeds,
     /// Reverts after which the volume was held to its snapshot.
     Reverts,
     /// Pools that were rolled back to an older image.

@@ -7,17 +7,18 @@ pub use state::{DesiredVolume, NodeRemoval, Operator, Workload};
 
 use crate::client::Phase;
 use crate::clock::{MS, SEC};
+use crate::counters::Counter;
 use crate::event::Event;
 use crate::node::index;
 use crate::world::World;
 use core::time::Duration;
 use engine::Input as EngineInput;
 use metadata::{
-    Attachment, Command, Lifecycle, Location, NewReplica, NodeStatus, ReplicaState, State,
-    placement,
+    Attachment, ClusterVersion, Command, Lifecycle, Location, NewReplica, NodeStatus, ReplicaState,
+    State, placement,
 };
 use std::sync::Arc;
-use types::{Incarnation, ReplicaId, VolumeId};
+use types::{Incarnation, ReplicaId, SnapshotId, VolumeId};
 use uuid::Uuid;
 
 impl World {
@@ -114,7 +115,23 @@ impl World {
             replica: ReplicaId(Uuid::from_u128(self.rng.id())),
             incarnation: Incarnation(Uuid::from_u128(self.rng.id())),
             node,
+            seed: None,
         }
+    }
+
+    /// A replica for an existing volume. Every other one starts as a clone of some snapshot in its pool,
+    /// whatever volume that is of, because a resync must repair any seed.
+    pub(crate) fn additional_replica(&mut self, state: &State, at: Location) -> NewReplica {
+        let new = self.new_replica(at);
+        let random = usize::from(new.replica.as_bytes()[15]);
+        let is_there = |id: &&SnapshotId| state.clone_source(**id, at).is_some();
+        let seeds: Vec<_> = state.snapshots.keys().filter(is_there).collect();
+        if state.version < ClusterVersion::INTEGRITY || seeds.is_empty() || random % 2 == 0 {
+            return new;
+        }
+        self.checks.seeded.insert(new.replica);
+        self.counters.count(Counter::Seeds, 1);
+        NewReplica { seed: Some(*seeds[random / 2 % seeds.len()]), ..new }
     }
 
     /// Places another replica of a volume on a node that has none and has free space, if there is
@@ -131,7 +148,7 @@ impl World {
             ..placement::Request::default()
         };
         let node = *placement::place(state, &request).ok()?.first()?;
-        Some(self.new_replica(node))
+        Some(self.additional_replica(state, node))
     }
 
     /// Occasionally adds a surplus replica, changes replicas, manages snapshots, or expands the
@@ -189,7 +206,7 @@ impl World {
         let free: Vec<_> =
             state.nodes.values().filter(empty).map(|n| n.location(&n.pools[0])).collect();
         if let (Some((from, _)), Some(node)) = (self.rng.pick(&here), self.rng.pick(&free)) {
-            let to = self.new_replica(node);
+            let to = self.additional_replica(state, node);
             self.submit_command(Command::MoveReplica { volume, added: record.added, from, to });
         }
     }

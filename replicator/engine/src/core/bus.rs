@@ -224,6 +224,8 @@ fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply
         // may be the only one. R13 applies only to writes and syncs.
         WireError::Disk { .. } => reading,
         WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
+        // A snapshot may be deleted while a resync lists its differences.
+        WireError::NoSnapshot if reading => true,
         // A replica that refuses a job or a snapshot, for example for lack of space, is still in
         // sync.
         _ => matches!(

@@ -3,7 +3,7 @@
 
 use super::purpose::{Io, Job, LockOwner, Purpose, Requester};
 use core::ops::Range;
-use types::{BlockResult, EraStamp, IoError, SnapshotId};
+use types::{BlockResult, EraStamp, IoError};
 use wire::{Reply, Request, WireError};
 
 /// An internal event. Members are identified by their index.
@@ -59,8 +59,6 @@ pub enum Event {
     SnapshotBegins(EraStamp),
     /// Writes are being held back for a revert.
     RevertBegins,
-    /// All required members have the snapshot. Every later write has a higher stamp than this one.
-    SnapshotTaken(SnapshotId, EraStamp),
     /// Writes are no longer held back.
     SnapshotEnded,
 

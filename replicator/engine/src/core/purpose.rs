@@ -64,8 +64,8 @@ pub enum ResyncStep {
     MarkIsr,
     /// Lists the snapshots of the source or the target.
     Snapshots { run: u64 },
-    /// Lists one page of the regions that may differ, from the write-intent records or the dirty
-    /// bitmap (R19).
+    /// Lists one page of the regions that may differ, from the write-intent records, the dirty bitmap or
+    /// the extent maps (R19).
     List { run: u64 },
     /// Sets the target's write-intent records for the regions about to be copied (R17).
     MarkIntent,

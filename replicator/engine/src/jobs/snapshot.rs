@@ -28,7 +28,7 @@ use crate::core::{
 };
 use core::time::Duration;
 use types::plant::{Bug, planted};
-use types::{EraStamp, Instant, IoError, ReplicaId, SnapshotId};
+use types::{Instant, IoError, ReplicaId, SnapshotId};
 use wire::{Request, WireError};
 
 /// How long to wait for a target that has nearly caught up.
@@ -62,8 +62,6 @@ struct Taking {
     /// The replicas that were sent the request. They are stored by id, because a removed member's
     /// index can be reused.
     asked: Vec<ReplicaId>,
-    /// A stamp that is lower than that of every write after the snapshot (R17).
-    before: EraStamp,
     /// The last barrier that was reported.
     reached: Option<Barrier>,
     /// The last barrier that may be passed.
@@ -134,10 +132,10 @@ fn begin(
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
         return cx.emit(report((ticket, revert), result));
     }
-    let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
+    let (step, since, asked) = (Step::Waiting, cx.now(), Vec::new());
     let open = (!grouped).then_some(Barrier::Held);
     cx.own().taking =
-        Some(Taking { ticket, snapshot, revert, step, since, asked, before, reached: None, open });
+        Some(Taking { ticket, snapshot, revert, step, since, asked, reached: None, open });
     advance(cx);
 }
 
@@ -221,9 +219,8 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
     core.hold_writes(taking.revert);
     taking.step = Step::Draining;
     taking.since = core.now();
-    taking.before = core.previous_stamp();
-    let event =
-        if taking.revert { Event::RevertBegins } else { Event::SnapshotBegins(taking.before) };
+    let before = core.previous_stamp();
+    let event = if taking.revert { Event::RevertBegins } else { Event::SnapshotBegins(before) };
     cx.raise(event);
 
     let (own, core) = cx.split();
@@ -273,10 +270,6 @@ fn succeed(cx: &mut impl Context<Snapshotter>) {
         replicas: taking.asked.iter().copied().filter(counts).collect(),
         pause: core.now().since(taking.since),
     };
-    if !taking.revert {
-        let event = Event::SnapshotTaken(taking.snapshot, taking.before);
-        cx.raise(event);
-    }
     end(cx, Ok(taken));
 }
 

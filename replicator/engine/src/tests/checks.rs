@@ -307,9 +307,11 @@ fn snapshots_are_refused_until_a_resync_that_they_outrun_has_ended() {
     }
     let slot = world.attach(0, &[]);
     world.run(ms(20));
-    // Comparing all regions takes longer than the interval, in which all are written again.
-    world.replicas[1].extra =
-        |request| ms(if matches!(request, Request::Hash { .. }) { 600 } else { 0 });
+    // Copying all regions takes longer than the interval, in which all are written again.
+    world.replicas[0].extra = |request| match request {
+        Request::Read { .. } | Request::ReadSnapshot { .. } => ms(600),
+        _ => ms(0),
+    };
     let mut snapshots = 0;
     while world.isr() == [0] {
         assert!(snapshots < 40, "the resync never ends");

@@ -7,7 +7,7 @@ use core::time::Duration;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
     BLOCK, BootId, Buf, BufMut, DIRTY_CHUNK, EngineInstance, Epoch, Era, EraStamp, HASH_BLOCK,
-    Instant, IsrMark, LEASE, REGION, SECTOR, SnapshotId, crc32c,
+    Instant, IsrMark, LEASE, REGION, SECTOR, SnapshotId, crc32c, dirty_chunks,
 };
 use wire::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
 
@@ -16,6 +16,9 @@ pub(super) type SessionKey = (usize, u64);
 
 /// A block's value, and the replica's write counter when it was written.
 pub(super) type Cell = (u64, u64);
+
+/// The unit in which snapshots share data, in bytes.
+pub(super) const EXTENT: u64 = 64 << 10;
 
 /// The value of a corrupt block whose checksum has been forgotten.
 const ROT: u64 = u64::MAX;
@@ -89,6 +92,8 @@ pub(super) struct Replica {
     pub(super) snapshots_full: bool,
     /// Oldest first.
     pub(super) snapshots: Vec<(SnapshotId, SnapshotData)>,
+    /// A snapshot of a relative in the same pool.
+    pub(super) seed: Option<(SnapshotId, SnapshotData)>,
     /// The blocks of snapshots that fail their checksum.
     pub(super) rotten_in_snapshots: BTreeSet<(SnapshotId, u64)>,
     /// The regions whose checksums were forgotten.
@@ -149,6 +154,7 @@ impl Replica {
             snapshot_bytes_read: 0,
             data_writes: 0,
             snapshots: Vec::new(),
+            seed: None,
             flushes: 0,
             eras: Vec::new(),
         }
@@ -308,6 +314,9 @@ impl Replica {
                     _ => Reply::Failed(WireError::NoSnapshot),
                 }
             }
+            Request::Differences { snapshot, base, first } => {
+                self.differences(*snapshot, *base, *first)
+            }
             Request::Changed { .. } => unreachable!("an engine does not compare snapshots"),
             Request::Allocated { snapshot: None, first, count } => {
                 let per_region = REGION / BLOCK;
@@ -434,6 +443,34 @@ impl Replica {
         Reply::Dirty { since, regions: page, next: regions.next().map(|(region, _)| region) }
     }
 
+    /// Like the real store, it lists a whole extent if any block of it differs.
+    fn differences(
+        &self,
+        snapshot: Option<SnapshotId>,
+        base: Option<SnapshotId>,
+        first: u32,
+    ) -> Reply {
+        assert!(!self.is_old, "0.3.0 does not know this request");
+        let mut blocks: BTreeSet<u64> = self.blocks.keys().copied().collect();
+        for id in snapshot.into_iter().chain(base) {
+            let Some(held) = self.held(id) else { return Reply::Failed(WireError::NoSnapshot) };
+            blocks.extend(held.values.keys());
+        }
+        let mut found = BTreeMap::<u32, u64>::new();
+        for block in blocks {
+            let in_base = base.map_or(0, |base| self.value_in(Some(base), block));
+            if self.value_in(snapshot, block) != in_base {
+                let start = block * BLOCK / EXTENT * EXTENT;
+                let region = (start / REGION) as u32;
+                *found.entry(region).or_default() |= dirty_chunks(region, &(start..start + EXTENT));
+            }
+        }
+        let mut regions = found.split_off(&first).into_iter();
+        // Two per page, to exercise paging.
+        let page = regions.by_ref().take(2).collect();
+        Reply::Dirty { since: None, regions: page, next: regions.next().map(|(region, _)| region) }
+    }
+
     pub(super) fn list(&self) -> Reply {
         let held = |(snapshot, held): &(SnapshotId, SnapshotData)| StoredSnapshot {
             snapshot: *snapshot,
@@ -443,7 +480,8 @@ impl Replica {
     }
 
     pub(super) fn held(&self, snapshot: SnapshotId) -> Option<&SnapshotData> {
-        self.snapshots.iter().find(|(id, _)| *id == snapshot).map(|(_, held)| held)
+        let mut all = self.snapshots.iter().chain(&self.seed);
+        all.find(|(id, _)| *id == snapshot).map(|(_, held)| held)
     }
 
     fn mutate(&mut self, epoch: Epoch, request: &Request) -> Reply {

@@ -235,6 +235,7 @@ impl World {
             address: (index != node).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
             in_isr: self.raft.isr.contains(&index),
             node_down: down.contains(&index),
+            seed: self.replicas.get(index).and_then(|replica| Some(replica.seed.as_ref()?.0)),
         }
     }
 

@@ -52,6 +52,7 @@ impl Adoption {
             boot: BootId::default(),
             sealed: self.found.sealed,
             left: None,
+            seed: None,
         };
         // Under another id this is a second volume, and the claim belongs to the first.
         let same = former.filter(|former| former.volume == self.volume);

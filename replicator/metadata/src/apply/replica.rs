@@ -146,7 +146,8 @@ impl Change {
         self.insert(state, volume, to, message)
     }
 
-    /// Updates [`Replica::left`] and ends a pause after a command, whichever way it changed an ISR.
+    /// Updates [`Replica::left`], ends a pause and forgets a seed after a command, whichever way it
+    /// changed an ISR.
     pub(super) fn record_departures(&mut self, state: &mut State) {
         let left = Left { index: self.index, unix_ms: self.unix_ms };
         for (volume, former) in self.former_isr.clone() {
@@ -155,6 +156,7 @@ impl Change {
                 if let Some(replica) = record.replicas.get_mut(id) {
                     replica.left = former.contains(id).then_some(left);
                     replica.paused = false;
+                    replica.seed = None;
                 }
             }
         }
@@ -197,6 +199,7 @@ impl Change {
             boot: BootId::default(),
             sealed: Epoch(0),
             left: None,
+            seed: new.seed,
         };
         for replaced in found.replicas.values_mut().filter(|r| r.node == new.node) {
             replaced.leaving = true;

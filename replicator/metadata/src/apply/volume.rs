@@ -216,6 +216,7 @@ impl Change {
                 boot: BootId::default(),
                 sealed: Epoch(0),
                 left: None,
+                seed: None,
             };
             if map.insert(new.replica, replica).is_some() {
                 return Err(Refused::IdReused {

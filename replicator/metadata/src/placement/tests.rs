@@ -40,6 +40,7 @@ fn create(state: &mut State, node: u64, gib: u64, constraints: Constraints) -> O
         incarnation: Incarnation(Uuid::from_u128(id)),
         node: NodeId(node),
         pool: PoolId(Uuid::from_u128(node.into())),
+        seed: None,
     };
     let command = Command::CreateVolume {
         volume: VolumeId(Uuid::from_u128(id)),

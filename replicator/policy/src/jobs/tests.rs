@@ -181,6 +181,7 @@ fn rebuild_is_stalled_while_its_new_replicas_fail_at_their_creation() {
             incarnation: incarnation(number),
             node: NodeId(3),
             pool: pool(3),
+            seed: None,
         };
         leader.cluster.done(Command::AddReplica { volume: VOLUME, added, replica: new });
         leader.run(JOB_INTERVAL, |_| Reports::new());

@@ -25,7 +25,7 @@ struct World {
 
 fn new_replica(state: &State, Location { node, pool }: Location) -> NewReplica {
     let id = Uuid::from_u64_pair(state.applied, node.0);
-    NewReplica { replica: ReplicaId(id), incarnation: Incarnation(id), node, pool }
+    NewReplica { replica: ReplicaId(id), incarnation: Incarnation(id), node, pool, seed: None }
 }
 
 fn in_sync(replica: &ReplicaId) -> InSync {

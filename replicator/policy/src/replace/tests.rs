@@ -44,6 +44,7 @@ impl Cluster {
             replica: replica(node.0),
             incarnation: incarnation(node.0),
             node,
+            seed: None,
         };
         let on = |cluster: &Self, id| cluster.state.volumes[&VOLUME].replicas[&id].node;
         match action {
@@ -438,6 +439,7 @@ fn replica_is_moved_by_growing_before_shrinking() {
         incarnation: incarnation(3),
         node: NodeId(3),
         pool: pool(3),
+        seed: None,
     };
     let order = Command::MoveReplica { volume: VOLUME, added: 0, from: replica(2), to };
     cluster.done(order.clone());
@@ -462,6 +464,7 @@ fn move_whose_target_fails_finds_another() {
         incarnation: incarnation(3),
         node: NodeId(3),
         pool: pool(3),
+        seed: None,
     };
     cluster.done(Command::MoveReplica { volume: VOLUME, added: 0, from: replica(2), to });
     cluster.ready(3);

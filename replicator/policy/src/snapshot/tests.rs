@@ -43,6 +43,7 @@ fn create(cluster: &mut Cluster, node: u64, source: Source) {
             incarnation: incarnation(0x50),
             node: NodeId(node),
             pool: pool(node),
+            seed: None,
         }],
     });
 }

@@ -19,7 +19,7 @@ struct Case {
 }
 
 fn new_replica(id: u64, Location { node, pool }: Location) -> NewReplica {
-    NewReplica { replica: replica(id), incarnation: incarnation(id), node, pool }
+    NewReplica { replica: replica(id), incarnation: incarnation(id), node, pool, seed: None }
 }
 
 impl Case {

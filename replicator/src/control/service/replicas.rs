@@ -3,13 +3,13 @@
 
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
-use crate::control::node::new_replica;
+use crate::control::seed::additional_replica;
 use crate::control::status::{invalid, refused_status};
 use client::api;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, Refused, Replica,
-    ReplicaState, State, Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, PoolMode, Refused,
+    Replica, ReplicaState, State, Volume,
 };
 use policy::targets::{Data, another_replica};
 use tonic::Status;
@@ -81,7 +81,8 @@ impl ControlService {
         // moves replicas to more suitable nodes.
         let additional = count.saturating_sub(record.repl) as usize;
         for (added, at) in (record.added..).zip(nodes).take(additional) {
-            let add = Command::AddReplica { volume, added, replica: new_replica(at) };
+            let (replica, _seed) = additional_replica(&self.0, volume, at).await;
+            let add = Command::AddReplica { volume, added, replica };
             if let Err(error) = self.0.proposer.propose(add, COMMAND_TIMEOUT).await {
                 tracing::warn!(%volume, node = %at.node, %error, "a replica will be added later");
             }
@@ -131,6 +132,9 @@ impl ControlService {
                 )));
             }
         };
+        if to.is_none() {
+            self.check_turn(&state, record, old)?;
+        }
         let others = record.replicas.values().filter(|r| r.node != from && usable(r));
         let mut request = another_replica(record, others.map(|r| r.node).collect());
         request.exclude.push(from);
@@ -150,9 +154,24 @@ impl ControlService {
         let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
         check_class(&state, record, old.location(), to)?;
         let (added, from) = (record.added, old.replica);
-        let command = Command::MoveReplica { volume, added, from, to: new_replica(to) };
+        let (to, _seed) = additional_replica(&self.0, volume, to).await;
+        let command = Command::MoveReplica { volume, added, from, to };
         self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
         self.shown(volume)
+    }
+
+    /// Makes a drain move one member of a family first, so that the others can share its data.
+    fn check_turn(&self, state: &State, record: &Volume, old: &Replica) -> Result<(), Status> {
+        if state.pool(old.location()).is_none_or(|pool| pool.mode == PoolMode::Active) {
+            return Ok(());
+        }
+        let awaited = self.0.heartbeats.with_targets(state, |it| it.awaited_relative(record));
+        let Some(relative) = awaited.and_then(|id| state.volumes.get(&id)) else { return Ok(()) };
+        Err(Status::failed_precondition(ErrorCode::VolumeNotReady.tag(format!(
+            "volume {} shares its data with volume {}, which is being copied; retry when that is \
+             complete, or name a node to copy all data now",
+            record.name, relative.name
+        ))))
     }
 
     /// What another replica of the volume would receive.

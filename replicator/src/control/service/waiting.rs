@@ -125,6 +125,7 @@ mod tests {
             incarnation: Incarnation(Uuid::from_u128(1)),
             node: NodeId(node),
             pool: PoolId(Uuid::from_u128(node.into())),
+            seed: None,
         };
         let create = Command::CreateVolume {
             volume: VOLUME,

@@ -7,6 +7,7 @@
 mod admin;
 mod barrier;
 mod check;
+mod differences;
 mod dirty;
 mod flush;
 mod gather;
@@ -234,6 +235,11 @@ impl Service {
             Request::Changed { base, snapshot, first } => {
                 let regions = query::changed(pool.state(), caller.replica, base, snapshot, first);
                 sessions.reply(pool, caller, regions, out);
+            }
+            Request::Differences { snapshot, base, first } => {
+                let chunks =
+                    differences::list(pool.state(), caller.replica, snapshot, base, first)?;
+                sessions.reply(pool, caller, chunks, out);
             }
             Request::Allocated { snapshot, first, count } => {
                 let regions =

@@ -34,6 +34,16 @@ impl<'s> Versions<'s> {
         if members.len() == 1 { self.family.occupied() } else { members[&self.index].mapped }.into()
     }
 
+    /// The number of physical extents of the whole family, or `None` if the replica has no relatives.
+    pub(crate) fn occupied_by_family(self) -> Option<u32> {
+        (self.family.members().len() > 1).then(|| self.family.occupied())
+    }
+
+    /// The replica and its relatives.
+    pub(crate) fn members(self) -> impl Iterator<Item = ReplicaIndex> {
+        self.family.members().keys().copied()
+    }
+
     /// See [`super::runs::Runs::repeated`]. The head follows the `snapshots`.
     pub(super) fn repeated(self, snapshots: impl Iterator<Item = Version>) -> u64 {
         self.family.runs().repeated(&Vec::from_iter(snapshots.chain([self.head])))
@@ -64,6 +74,11 @@ impl<'s> Versions<'s> {
         range: Range<u32>,
     ) -> impl Iterator<Item = (LogicalExtent, PhysicalExtent)> {
         self.family.mapped(self.or_head(version), range)
+    }
+
+    /// The logical extents in `range` that any version of the family maps, ascending.
+    pub(crate) fn used_by_family(self, range: Range<u32>) -> impl Iterator<Item = LogicalExtent> {
+        self.family.runs().extents(range)
     }
 
     /// Whether the head shares this extent, so that writes must be redirected.

@@ -8,6 +8,7 @@ mod catalog;
 mod clones;
 mod cost;
 mod damage;
+mod differences;
 mod dirty;
 mod disk;
 mod disk_errors;

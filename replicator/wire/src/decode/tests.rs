@@ -65,6 +65,8 @@ fn samples() -> Vec<Frame> {
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 9, count: 4 },
         Request::Allocated { snapshot: None, first: 9, count: 4 },
+        Request::Differences { snapshot: Some(snapshot), base: None, first: 9 },
+        Request::Differences { snapshot: None, base: Some(snapshot), first: 9 },
     ];
     let errors = [
         WireError::Fenced { sealed: Epoch(12) },

@@ -1,7 +1,7 @@
 //! Clones and reverts on real daemons, through the command line.
 
 use super::support::{MIB, output, says};
-use e2e::{TIMEOUT, eventually, holdfast, in_sync, lab, lab_with_pools};
+use e2e::{TIMEOUT, eventually, holdfast, in_sync, lab, lab_with_pools, lab_with_replacement};
 use lab::Lab;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
@@ -98,6 +98,49 @@ async fn encrypted_clones_share_blocks_move_away_and_outlive_their_source() {
         run(&lab, &format!("volume delete {name}"));
     }
     eventually("all space is free again", async || Ok(free(&lab).await == empty)).await.unwrap();
+}
+
+/// Waits until the volumes have two replicas, both in sync and not on the nodes that are `gone`, and
+/// returns the bytes that are used in the pools of the other nodes.
+async fn used_without(lab: &Lab, gone: &[u64], names: &[&str], empty: u64) -> u64 {
+    for name in names {
+        let has_left = async || {
+            let replicas = lab.client(3)?.find_volume(name).await?.replicas;
+            let staying = replicas.iter().filter(|it| it.in_sync && !gone.contains(&it.node));
+            Ok(staying.count() == 2)
+        };
+        eventually(&format!("{name} has left nodes {gone:?}"), has_left).await.unwrap();
+    }
+    let mut used = 0;
+    for node in (1..=lab.nodes).filter(|node| !gone.contains(node)) {
+        used += empty - lab.local_client(node).unwrap().get_node().await.unwrap().pool_free_bytes;
+    }
+    used
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
+    let lab = lab_with_replacement(4, 2).await.unwrap();
+    let (key, empty) = (key(&lab), free(&lab).await / lab.nodes);
+    run(&lab, &format!("volume create a --size 32Mi --prefer 1,2 {key}"));
+    change(&lab, "a", &Vec::from_iter((0..24).map(|at| (at, 1)))).await;
+    let names = ["a", "b", "c"];
+    for name in &names[1..] {
+        run(&lab, &format!("volume create {name} --from-volume a {key}"));
+    }
+    change(&lab, "a", &[(0, 2)]).await;
+    change(&lab, "b", &[(1, 3)]).await;
+    let before = used_without(&lab, &[], &names, empty).await;
+
+    run(&lab, "node drain n1");
+    let drained = used_without(&lab, &[1], &names, empty).await;
+    assert!(drained <= before * 12 / 10, "{drained} bytes after the drain, {before} before");
+    lab.kill(2).unwrap();
+    let rebuilt = used_without(&lab, &[1, 2], &names, empty).await;
+    assert!(rebuilt <= before * 12 / 10, "{rebuilt} bytes after the rebuild, {before} before");
+    for (name, content) in names.into_iter().zip([[2, 1, 1], [1, 3, 1], [1, 1, 1]]) {
+        assert_eq!(change(&lab, name, &[]).await, content);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

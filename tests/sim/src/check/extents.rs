@@ -7,7 +7,7 @@
 //! Not checked:
 //! - blocks with a known checksum, since reading them returns an error;
 //! - regions last written in a closed era, and blocks with injected bit rot;
-//! - volumes cloned from a snapshot, whose blocks carry the stamps of their source;
+//! - volumes and replicas cloned from a snapshot, whose blocks carry the stamps of their source;
 //! - failed replicas, which accept no session (R13). After a failed write to a redirect extent, the
 //!   previous data are still there (seed 1766).
 
@@ -29,6 +29,9 @@ impl World {
         let (store, disk) = (self.store(disk)?, &self.drive(disk).disk);
         for info in store.replicas() {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
+            if self.checks.seeded.contains(&info.replica) {
+                continue;
+            }
             for region in 0..info.size.div_ceil(REGION) {
                 let intent = store.intent(info.replica, region as u32);
                 if intent.is_none_or(|intent| intent <= info.last_closed) {

@@ -11,7 +11,7 @@
 use crate::node::index;
 use crate::world::World;
 use metadata::{ReplicaState, Volume};
-use types::{BLOCK, NodeId, REGION, ReplicaId};
+use types::{BLOCK, Epoch, EraStamp, NodeId, REGION, ReplicaId};
 
 impl World {
     /// Called when node `n` has opened its pool.
@@ -57,10 +57,12 @@ impl World {
         source: (ReplicaId, NodeId),
         target: (ReplicaId, NodeId),
     ) -> Option<u32> {
-        let above = self.nodes[index(target.1)]
+        let closed = self.nodes[index(target.1)]
             .replicas()
             .find(|info| info.replica == target.0)?
             .last_closed;
+        // The era with which a clone starts does not count.
+        let above = if closed.epoch == Epoch(0) { EraStamp::default() } else { closed };
         let intent = |(replica, node): (ReplicaId, NodeId), region: u32| {
             self.nodes[index(node)]
                 .stores()

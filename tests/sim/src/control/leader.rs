@@ -303,7 +303,7 @@ impl World {
                 1,
             );
         }
-        match action.command(|node| self.new_replica(node)) {
+        match action.command(|at| self.additional_replica(&state, at)) {
             Some(command) => self.step_command(n, key, command),
             None => self.end_step(n, key, Ended::Done),
         }

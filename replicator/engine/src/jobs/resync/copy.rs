@@ -40,13 +40,15 @@ enum Stage {
     /// The state of each block is being requested. These members have reported it.
     Checking(Vec<(usize, Vec<Block>)>),
     Salvaging,
+    /// The source has deleted the snapshot, and the requests in flight are ending.
+    Gone,
 }
 
 pub(super) struct RegionCopy {
     region: Region,
     purpose: Purpose,
     stage: Stage,
-    /// The offsets and lengths that may differ, if the dirty bitmaps make hashing unnecessary.
+    /// The offsets and lengths that may differ, if they are known without hashing.
     known: Option<Vec<(u64, u64)>>,
     /// The number of requests in flight.
     in_flight: u32,
@@ -111,7 +113,7 @@ impl RegionCopy {
                     return end;
                 }
             }
-            (_, _, Stage::Interrupted) => {}
+            (_, _, Stage::Interrupted | Stage::Gone) => {}
             (Outcome::Replied(Reply::Hashes(found)), _, Stage::Hashing(hashes))
                 if hashes.fit(&found) =>
             {
@@ -154,6 +156,7 @@ impl RegionCopy {
             match core::mem::replace(&mut self.stage, Stage::Salvaging) {
                 Stage::Interrupted => self.check(core),
                 Stage::Checking(reports) => self.salvage(core, &reports),
+                Stage::Gone => return Copied::SnapshotGone,
                 Stage::Hashing(_) | Stage::Copying | Stage::Salvaging => {}
             }
         }
@@ -169,11 +172,10 @@ impl RegionCopy {
         error: &WireError,
     ) -> Option<Copied> {
         let Region { source, target, .. } = self.region;
-        let is_comparing = matches!(self.stage, Stage::Hashing(_) | Stage::Checking(_));
-        // Only while comparing. Later, writes to the target may be in flight, and nothing would wait for
-        // them.
-        if member == source && is_comparing && *error == WireError::NoSnapshot {
-            return Some(Copied::SnapshotGone);
+        let is_gone = member != target && *error == WireError::NoSnapshot;
+        if is_gone || matches!(self.stage, Stage::Gone) && is_unreadable(error) {
+            self.stage = Stage::Gone;
+            return None;
         }
         if is_unreadable(error) && request.is_none_or(Request::is_read) {
             self.is_source_damaged |= member == source;

@@ -1,6 +1,7 @@
 //! Combines the dirty bitmaps of the source and the target, which list the chunks changed since a
 //! sync point, into the steps of a resync (R19, `docs/decisions/tuning.md`).
 
+use super::what_to_copy;
 use core::ops::Range;
 use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
@@ -55,7 +56,7 @@ impl Dirty {
     }
 
     /// Whether the bitmaps cover every difference between the two sides.
-    fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         match self.since {
             [Some(a), Some(b)] => a == b || a.follows(b) || b.follows(a),
             [source, _] => source.is_some() && planted(Bug::TrustIncompleteBitmap),
@@ -79,24 +80,8 @@ impl Dirty {
             let whole = u64::from(missed.trailing_ones()) * CHUNK >= len;
             return (len, whole.then(|| vec![(rest.start, len)]));
         }
-        // Ignore bits beyond the end: the target may already be expanded (R25), and its bitmap is
-        // untrusted input.
-        let mut bits =
-            (source | target) >> done & !u64::MAX.unbounded_shl(len.div_ceil(CHUNK) as u32);
-        if bits == 0 {
-            return (len, None);
-        }
-        let (mut extents, mut budget, mut end) = (Vec::new(), (most / CHUNK) as u32, 0);
-        while bits != 0 && budget > 0 {
-            let first = bits.trailing_zeros();
-            let count = (bits >> first).trailing_ones().min(budget);
-            (bits, budget) = (bits & u64::MAX.unbounded_shl(first + count), budget - count);
-            let start = u64::from(first) * CHUNK;
-            end = len.min(start + u64::from(count) * CHUNK);
-            extents.push((rest.start + start, end - start));
-        }
-        // The last dirty chunk ends the region, so that no step is left with nothing to copy.
-        (if bits == 0 { len } else { end }, Some(extents))
+        let (len, extents) = what_to_copy::step(source | target, rest, most);
+        (len, Some(extents).filter(|extents| !extents.is_empty()))
     }
 }
 

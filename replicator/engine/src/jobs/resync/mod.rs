@@ -5,7 +5,8 @@
 //! that both have closed. The target's records matter too, because it may have writes that the
 //! source never received. Each such region is locked, compared by hashes of 64 KiB blocks, and
 //! copied where it differs. If both sides have kept a dirty bitmap since they were last identical,
-//! the dirty chunks are copied without hashing ([`dirty`]).
+//! the dirty chunks are copied without hashing ([`dirty`]). So is a region in which the target is empty,
+//! or unchanged since a snapshot that both have ([`differences`]).
 //!
 //! ```text
 //! OutOfSync ◀── any failure aborts only the resync, which is retried later (R21)
@@ -25,8 +26,10 @@
 //! has yet to reach. A target that is missing snapshots gets those first; see [`run`].
 
 mod copy;
+mod differences;
 mod dirty;
 mod hashes;
+mod listing;
 mod queue;
 mod rounds;
 mod run;

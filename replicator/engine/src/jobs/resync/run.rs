@@ -14,40 +14,38 @@
 //! target too. The target's head may go back in time meanwhile. That is harmless, because the
 //! target is never read, and the regions get write-intent records like for any other write.
 //!
-//! The regions to compare are the same as for the head (R19), because a missing snapshot was taken
-//! after the target left the ISR, and so after its last closed era. Once the target has a snapshot
-//! that this engine took, only regions written after that snapshot can differ. A large volume is
-//! therefore compared only once, however often snapshots are taken during the resync. That includes a
-//! snapshot that interrupts the head, even one that fails: the regions that were copied are not compared again.
+//! Each pass leaves a [`Baseline`] for the next, so that a large volume is looked at only once, however
+//! many snapshots it has. That includes a pass whose snapshot is deleted under it, and one of the head that
+//! a new snapshot interrupts.
 
 use super::copy::Region;
-use super::dirty::{Dirty, Side};
+use super::listing::{Base, Listed, Listing, Pass, Plan};
 use super::queue::Queue;
 use super::rounds::Rounds;
-use super::what_to_copy::{self, Baseline, is_within};
+use super::what_to_copy::{self, Baseline, contains};
 use crate::api::ResyncWindow;
 use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{EraStamp, REGION, SnapshotId};
 use wire::{Reply, Request, StoredSnapshot};
 
-/// The most recent snapshots that this engine took, each with a stamp that is lower than that of
-/// every later write.
-pub(super) type Taken = VecDeque<(SnapshotId, EraStamp)>;
+/// No step begins while more `MarkIntent` requests are unanswered. Regions with nothing to copy would
+/// otherwise all be marked at once.
+const MAX_MARKING: u32 = 128;
 
 pub(super) struct Run {
-    /// Distinguishes this run from an aborted one, whose source may still reply.
-    number: u64,
-    target: usize,
-    source: usize,
+    pass: Pass,
     stage: Stage,
-    /// The snapshot being transferred, or `None` for the head.
-    missing: Option<StoredSnapshot>,
     baseline: Baseline,
-    /// The dirty bitmaps of the head; empty while a snapshot is being transferred.
-    dirty: Dirty,
+    /// That of the current pass, once it has been listed.
+    plan: Plan,
+    /// The number of regions that the previous pass did not reach.
+    carried_over: usize,
+    /// The last snapshot that this run has transferred. Unlike one that the target already had, it is
+    /// certain to be the same on both sides.
+    transferred: Option<SnapshotId>,
     rounds: Rounds,
 }
 
@@ -56,7 +54,11 @@ enum Stage {
     Marking,
     /// A snapshot has interrupted the copying of the head. The steps and the mutations below this sequence
     /// number, which the target may have received, are ending.
-    Rewinding { active: u32, marking: u32, watermark: u64 },
+    Rewinding {
+        active: u32,
+        marking: u32,
+        watermark: u64,
+    },
     /// A snapshot is being taken. The snapshots are listed once it is done.
     Waiting,
     /// Waiting for the snapshot lists of both sides.
@@ -68,9 +70,10 @@ enum Stage {
     Taking,
     /// Waiting for the mutations below this sequence number, which were launched without the
     /// target.
-    Draining { watermark: u64 },
-    /// This many region lists are still being read, page by page.
-    Listing { lists: u8, set: BTreeSet<u32> },
+    Draining {
+        watermark: u64,
+    },
+    Listing(Box<Listing>),
     Copying {
         queue: Queue,
         /// The number of steps in progress.
@@ -99,6 +102,8 @@ pub(super) enum Next {
 #[must_use]
 pub(super) enum Work {
     Nothing,
+    /// This many bytes are identical already.
+    Skip(u64),
     /// Copy this region. Includes the ranges that may differ, if they are known.
     Copy(Region, Option<Vec<(u64, u64)>>),
     /// The target has all data and can join.
@@ -108,19 +113,18 @@ pub(super) enum Work {
 impl Run {
     pub fn new(number: u64, target: usize, source: usize) -> Self {
         Self {
-            number,
-            target,
-            source,
+            pass: Pass { run: number, target, source, missing: None, base: Base::Unknown },
             stage: Stage::Waiting,
-            missing: None,
             baseline: Baseline::default(),
-            dirty: Dirty::default(),
+            plan: Plan::default(),
+            carried_over: 0,
+            transferred: None,
             rounds: Rounds::default(),
         }
     }
 
     pub fn source(&self) -> usize {
-        self.source
+        self.pass.source
     }
 
     pub fn is_waiting(&self) -> bool {
@@ -129,38 +133,38 @@ impl Run {
 
     #[cfg(test)]
     pub fn is_listing(&self) -> bool {
-        matches!(self.stage, Stage::Listing { .. })
+        matches!(self.stage, Stage::Listing(_))
     }
 
     /// Whether this run will list the snapshots again, and so would notice one that is taken now.
     pub fn is_behind(&self) -> bool {
         matches!(self.stage, Stage::Marking | Stage::Rewinding { .. } | Stage::Waiting)
-            || self.missing.is_some()
+            || self.pass.missing.is_some()
     }
 
     /// Starts the resync of a target outside the ISR.
     pub fn start(&mut self, core: &mut Core) {
-        core.set_syncing(self.target, Lacks::Snapshots);
-        core.set_outrun(self.target, false);
+        core.set_syncing(self.pass.target, Lacks::Snapshots);
+        core.set_outrun(self.pass.target, false);
         self.stage = Stage::Marking;
         let mark = core.isr_mark();
-        self.send_to(core, self.target, ResyncStep::MarkIsr, mark);
+        self.send_to(core, self.pass.target, ResyncStep::MarkIsr, mark);
     }
 
     /// Requests the snapshot lists of the source and the target, unless a snapshot is being taken.
     pub fn list_snapshots(&mut self, core: &mut Core) {
-        core.set_syncing(self.target, Lacks::Snapshots);
-        self.missing = None;
+        core.set_syncing(self.pass.target, Lacks::Snapshots);
+        self.pass.missing = None;
         if core.holds_writes() {
             self.stage = Stage::Waiting;
             return;
         }
         self.stage = Stage::ListingSnapshots { of_source: None, of_target: None };
-        for member in [self.source, self.target] {
+        for member in [self.pass.source, self.pass.target] {
             self.send_to(
                 core,
                 member,
-                ResyncStep::Snapshots { run: self.number },
+                ResyncStep::Snapshots { run: self.pass.run },
                 Request::Snapshots,
             );
         }
@@ -181,20 +185,20 @@ impl Run {
             // The target has received every write to the other regions.
             let mut left = in_progress;
             left.extend(queue.abort());
+            self.carried_over = left.len();
             self.baseline = Baseline { equal: Some(before), left };
             steps = *active;
             marks = *marking;
         }
-        self.number = number;
-        self.dirty = Dirty::default();
+        self.pass.run = number;
         self.stage = Stage::Rewinding { active: steps, marking: marks, watermark: core.next_seq() };
-        core.set_syncing(self.target, Lacks::Snapshots);
+        core.set_syncing(self.pass.target, Lacks::Snapshots);
     }
 
     /// Starts on the head once the target has all snapshots. From now on it receives new writes.
     pub fn turn_to_head(&mut self, core: &mut Core) {
         let lacks = if self.baseline.equal.is_some() { Lacks::LatestWrites } else { Lacks::Writes };
-        core.set_syncing(self.target, lacks);
+        core.set_syncing(self.pass.target, lacks);
         self.stage = Stage::Draining { watermark: core.next_seq() };
     }
 
@@ -213,17 +217,14 @@ impl Run {
         }
     }
 
-    pub fn answered(
-        &mut self,
-        core: &mut Core,
-        step: ResyncStep,
-        answer: Answer,
-        taken: &Taken,
-    ) -> Next {
+    pub fn answered(&mut self, core: &mut Core, step: ResyncStep, answer: Answer) -> Next {
         if let ResyncStep::Snapshots { run } | ResyncStep::List { run } = step
-            && run != self.number
+            && run != self.pass.run
         {
             return Next::Wait;
+        }
+        if let ResyncStep::List { .. } = step {
+            return self.page_listed(core, answer);
         }
         let reply = match answer.outcome {
             Outcome::Replied(reply) => reply,
@@ -238,25 +239,10 @@ impl Run {
             (Some(Request::Snapshots), Reply::Snapshots(held)) => {
                 self.snapshots_listed(core, answer.member, held)
             }
-            (Some(Request::Intents { above, first }), Reply::Regions { regions, next }) => {
-                let Stage::Listing { set, .. } = &mut self.stage else { return Next::Wait };
-                if !(planted(Bug::SourceIntentsOnly) && answer.member == self.target) {
-                    set.extend(regions.into_iter().filter(|at| is_within(*at, core.config().size)));
-                }
-                let page = |first| Request::Intents { above, first };
-                self.page_listed(core, answer.member, (first, next), page)
-            }
-            (Some(Request::Dirty { first }), Reply::Dirty { since, regions, next }) => {
-                let side = if answer.member == self.target { Side::Target } else { Side::Source };
-                self.dirty.add(side, since, regions);
-                self.page_listed(core, answer.member, (first, next), |first| Request::Dirty {
-                    first,
-                })
-            }
-            (Some(Request::Snapshot { .. }), _) => {
+            (Some(Request::Snapshot { snapshot, .. }), _) => {
                 if let Stage::Taking = self.stage {
-                    self.baseline = Baseline { equal: self.stamp(taken), left: BTreeSet::new() };
-                    self.list_snapshots(core);
+                    self.transferred = Some(snapshot);
+                    self.end_pass(core, BTreeSet::new());
                 }
                 Next::Wait
             }
@@ -274,12 +260,13 @@ impl Run {
 
     /// Starts another step if `window` allows it, or ends the copying stage
     /// when it is complete.
-    pub fn next_work(&mut self, core: &mut Core, window: ResyncWindow, taken: &Taken) -> Work {
+    pub fn next_work(&mut self, core: &mut Core, window: ResyncWindow) -> Work {
         let Stage::Copying { queue, active, marking, dropped } = &mut self.stage else {
             self.list_if_drained(core);
             return Work::Nothing;
         };
-        let (target, source) = (self.target, self.source);
+        let (target, source) = (self.pass.target, self.pass.source);
+        let may_begin = u64::from(*active) < window.steps() && *marking <= MAX_MARKING;
         // Regions that turn out to be equal need a write-intent record too. The source has written
         // them since some third replica left, and the target may later be that replica's source
         // (docs/decisions/0007-resync-by-write-intent.md).
@@ -292,37 +279,38 @@ impl Run {
             }
         };
         queue.mark_ahead().iter().for_each(|run| mark(core, run));
-        if u64::from(*active) < window.steps()
-            && let Some(rest) = queue.next()
-        {
+        if may_begin && let Some(rest) = queue.next() {
             let region = (rest.start / REGION) as u32;
             let deferred = core.reach(target, region);
             if deferred != 0 {
-                self.dirty.add_deferred(region, deferred);
+                self.plan.add_deferred(region, deferred);
                 // The deferred writes may belong to a later era than the region was marked with.
                 mark(core, &rest);
             }
-            let (len, known) = self.dirty.step(&rest, window.step());
+            let (len, known) = self.plan.step(&rest, window.step());
             queue.take(len);
+            if known.as_ref().is_some_and(Vec::is_empty) {
+                return Work::Skip(len);
+            }
             *active += 1;
-            let snapshot = self.missing.map(|held| held.snapshot);
+            let snapshot = self.pass.missing.map(|held| held.snapshot);
             return Work::Copy(Region { target, source, snapshot, offset: rest.start, len }, known);
         }
         if *active + *marking > 0 || queue.next().is_some() {
             return Work::Nothing;
         }
-        let Some(StoredSnapshot { snapshot, size }) = self.missing else { return Work::Join };
+        let Some(StoredSnapshot { snapshot, size }) = self.pass.missing else { return Work::Join };
         let left = core::mem::take(dropped);
         if left.is_empty() {
             self.stage = Stage::Taking;
-            self.send_to(core, self.target, ResyncStep::Take, Request::Snapshot { snapshot, size });
+            self.send_to(
+                core,
+                self.pass.target,
+                ResyncStep::Take,
+                Request::Snapshot { snapshot, size },
+            );
         } else {
-            // Do not compare the copied regions again. Apart from `left`, the target equals the
-            // deleted snapshot.
-            if let Some(stamp) = self.stamp(taken) {
-                self.baseline = Baseline { equal: Some(stamp), left };
-            }
-            self.list_snapshots(core);
+            self.end_pass(core, left);
         }
         Work::Nothing
     }
@@ -346,17 +334,23 @@ impl Run {
         let Stage::ListingSnapshots { of_source, of_target } = &mut self.stage else {
             return Next::Wait;
         };
-        if by == self.target {
+        if by == self.pass.target {
             *of_target = Some(held);
         } else {
             *of_source = Some(held);
         }
         let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
-        self.missing = what_to_copy::snapshot(of_source, of_target);
-        if let Some(missing) = self.missing {
+        self.pass.missing = what_to_copy::snapshot(of_source, of_target);
+        let is_on_both = |snapshot: &SnapshotId| {
+            contains(of_source, *snapshot) && contains(of_target, *snapshot)
+        };
+        let seed = core.member(self.pass.target).spec.seed;
+        let base = self.transferred.filter(is_on_both).or(seed);
+        self.pass.base = base.map_or(Base::Empty, Base::Snapshot);
+        if let Some(missing) = self.pass.missing {
             let all = of_source.iter().map(|held| held.snapshot);
-            self.rounds.transfer_begins(missing.snapshot, all, self.baseline.left.len());
-            core.set_outrun(self.target, self.rounds.is_outrun());
+            self.rounds.transfer_begins(missing.snapshot, all, self.carried_over);
+            core.set_outrun(self.pass.target, self.rounds.is_outrun());
             self.list(core);
             return Next::Wait;
         }
@@ -365,53 +359,25 @@ impl Run {
     }
 
     fn list(&mut self, core: &mut Core) {
-        let Some((above, members)) = self.baseline.intents(core, self.source, self.target) else {
-            return;
-        };
-        let intents =
-            members.into_iter().map(|member| (member, Request::Intents { above, first: 0 }));
-        let maps = [self.source, self.target]
-            .into_iter()
-            .filter(|member| self.missing.is_none() && core.member(*member).has_sealed())
-            .map(|member| (member, Request::Dirty { first: 0 }));
-        let lists: Vec<_> = intents.chain(maps).collect();
-        self.stage = Stage::Listing { lists: lists.len() as u8, set: BTreeSet::new() };
-        for (member, request) in lists {
-            self.send_to(core, member, ResyncStep::List { run: self.number }, request);
-        }
+        self.stage = Stage::Listing(Box::new(Listing::begin(core, self.pass, &self.baseline)));
     }
 
-    /// Requests the next page of a list, or starts copying once all lists are complete. The page
-    /// just received began at region `first`, and `page` builds the request for `next`.
-    fn page_listed(
-        &mut self,
-        core: &mut Core,
-        by: usize,
-        (first, next): (u32, Option<u32>),
-        page: impl Fn(u32) -> Request,
-    ) -> Next {
-        let size = self.size(core);
-        let Stage::Listing { lists, set } = &mut self.stage else { return Next::Wait };
-        match next {
-            Some(next) if next <= first => {
-                return Next::Abandon("a list of regions does not end".into());
-            }
-            Some(next) => {
-                self.send_to(core, by, ResyncStep::List { run: self.number }, page(next));
+    /// Starts copying once all lists are complete.
+    fn page_listed(&mut self, core: &mut Core, answer: Answer) -> Next {
+        let Stage::Listing(listing) = &mut self.stage else { return Next::Wait };
+        self.plan = match listing.answered(core, answer, &self.baseline) {
+            Listed::All(plan) => *plan,
+            Listed::NotYet => return Next::Wait,
+            Listed::SnapshotGone => {
+                self.list_snapshots(core);
                 return Next::Wait;
             }
-            None => *lists -= 1,
-        }
-        if *lists > 0 {
-            return Next::Wait;
-        }
-        let mut regions = self.baseline.regions(set, size);
-        regions.retain(|region| self.dirty.may_differ(*region));
-        if self.missing.is_none() {
-            if core.config().snapshots_only {
-                regions.clear();
-            }
-            core.defer(self.target, regions.clone(), size);
+            Listed::Failed(reason) => return Next::Abandon(reason),
+        };
+        let size = self.pass.size(core);
+        let regions: Vec<u32> = core::mem::take(&mut self.plan.regions).into_iter().rev().collect();
+        if self.pass.missing.is_none() {
+            core.defer(self.pass.target, regions.clone(), size);
         }
         let queue = Queue::new(regions, size);
         let bytes = queue.bytes();
@@ -419,18 +385,16 @@ impl Run {
         Next::Copy(bytes)
     }
 
-    /// The size in bytes of the snapshot or head being transferred.
-    fn size(&self, core: &Core) -> u64 {
-        self.missing.map_or(core.config().size, |held| held.size)
-    }
-
-    /// The stamp of the snapshot being transferred, if this engine took it.
-    fn stamp(&self, taken: &Taken) -> Option<EraStamp> {
-        let missing = self.missing?.snapshot;
-        taken.iter().find(|(id, _)| *id == missing).map(|(_, before)| *before)
+    /// Turns to the next snapshot or the head. The target equals this pass's snapshot, except in the
+    /// regions that were `not_reached`.
+    fn end_pass(&mut self, core: &mut Core, not_reached: BTreeSet<u32>) {
+        self.carried_over = not_reached.len();
+        self.baseline = core::mem::take(&mut self.plan).afterwards;
+        self.baseline.left.extend(not_reached);
+        self.list_snapshots(core);
     }
 
     fn send_to(&self, core: &mut Core, member: usize, step: ResyncStep, request: Request) {
-        core.send_to(member, Purpose::Resync { target: self.target, step }, request);
+        core.send_to(member, Purpose::Resync { target: self.pass.target, step }, request);
     }
 }

@@ -2,7 +2,7 @@
 //! target join the ISR (R5) or aborts its resync.
 
 use super::copy::{Copied, Region, RegionCopy};
-use super::run::{Next, Run, Taken, Work};
+use super::run::{Next, Run, Work};
 use crate::api::{Output, Progress, ResyncWindow};
 use crate::core::{
     Answer, Context, Core, Event, Job, Join, LockOwner, MAX_MEMBERS, Member, MemberState, Purpose,
@@ -11,15 +11,12 @@ use crate::core::{
 use core::time::Duration;
 use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
-use types::{EraStamp, Instant, REGION, SnapshotId};
+use types::{EraStamp, Instant, REGION};
 use wire::Request;
 
 /// The delay after a failed resync. It doubles with each further failure, up to eight times this
 /// value.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
-
-/// How many snapshot stamps are kept. This should cover the snapshots taken during one resync.
-const REMEMBERED: usize = 256;
 
 #[derive(Default)]
 pub struct Resyncs {
@@ -28,7 +25,6 @@ pub struct Resyncs {
     last_run: u64,
     region_copies: BTreeMap<u64, RegionCopy>,
     last_copy: u64,
-    taken: Taken,
     window: ResyncWindow,
 }
 
@@ -93,13 +89,6 @@ impl Resyncs {
     /// Resets the state at an index that a new member has taken over.
     pub fn member_added(&mut self, member: usize) {
         self.targets[member] = Target::default();
-    }
-
-    pub fn snapshot_taken(&mut self, snapshot: SnapshotId, before: EraStamp) {
-        self.taken.push_back((snapshot, before));
-        if self.taken.len() > REMEMBERED {
-            self.taken.pop_front();
-        }
     }
 
     pub fn engine_ended(&mut self) {
@@ -169,7 +158,7 @@ pub fn answered(cx: &mut impl Context<Resyncs>, target: usize, step: ResyncStep,
     }
     let (own, core) = cx.split();
     let Some(run) = &mut own.targets[target].run else { return };
-    let next = run.answered(core, step, answer, &own.taken);
+    let next = run.answered(core, step, answer);
     proceed(cx, target, next);
 }
 
@@ -190,8 +179,9 @@ fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
     loop {
         let (own, core) = cx.split();
         let Some(run) = &mut own.targets[target].run else { return };
-        match run.next_work(core, own.window, &own.taken) {
+        match run.next_work(core, own.window) {
             Work::Nothing => return,
+            Work::Skip(len) => own.targets[target].progress.compared += len,
             Work::Copy(region, known) => begin_copy(cx, region, known),
             Work::Join => {
                 own.targets[target].run = None;

@@ -7,7 +7,10 @@ use crate::core::Core;
 use core::ops::Range;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
-use types::{Buf, Era, EraStamp, HASH_BLOCK, MAX_IO, REGION, is_zeros};
+use types::{
+    Buf, DIRTY_CHUNK as CHUNK, Epoch, Era, EraStamp, HASH_BLOCK, MAX_IO, REGION, SnapshotId,
+    is_zeros,
+};
 use wire::StoredSnapshot;
 
 /// The oldest snapshot that the target is missing.
@@ -15,9 +18,11 @@ pub(super) fn snapshot(
     of_source: &[StoredSnapshot],
     of_target: &[StoredSnapshot],
 ) -> Option<StoredSnapshot> {
-    let lacks =
-        |held: &&StoredSnapshot| of_target.iter().all(|other| other.snapshot != held.snapshot);
-    of_source.iter().find(lacks).copied()
+    of_source.iter().find(|held| !contains(of_target, held.snapshot)).copied()
+}
+
+pub(super) fn contains(list: &[StoredSnapshot], snapshot: SnapshotId) -> bool {
+    list.iter().any(|held| held.snapshot == snapshot)
 }
 
 /// What this resync has already made identical.
@@ -26,44 +31,51 @@ pub(super) struct Baseline {
     /// The target equals the source as it was at this stamp, so only regions that the source has
     /// written since can differ.
     pub equal: Option<EraStamp>,
-    /// Further regions that differ, because they had not been copied when their snapshot was deleted,
-    /// or when a new one was taken.
+    /// Further regions that may differ: those that a pass has not reached, and those in which the last
+    /// snapshot that was transferred differs from the head.
     pub left: BTreeSet<u32>,
 }
 
 impl Baseline {
     /// Returns a stamp and a list of members. A region may differ if its write-intent record on any
     /// of these members is above the stamp.
-    pub fn intents(
-        &self,
-        core: &Core,
-        source: usize,
-        target: usize,
-    ) -> Option<(EraStamp, Vec<usize>)> {
+    pub fn intents(&self, core: &Core, source: usize, target: usize) -> (EraStamp, Vec<usize>) {
+        if let Some(equal) = self.equal {
+            return (equal, vec![source]);
+        }
         let closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
         // An era that only one side has closed was still flushed on both (R18). Using the lower
         // stamp is a second line of defence, at the cost of some needless comparisons.
-        let mut above = closed(source)?.min(closed(target)?);
+        let mut above = closed(source).min(closed(target)).unwrap_or_default();
+        // A clone starts with a closed era of epoch 0. Outside the ISR, it may be a clone of anything.
+        if above.epoch == Epoch(0) && !core.is_attaching() && !planted(Bug::TrustSeed) {
+            above = EraStamp::default();
+        }
         if planted(Bug::DirtySinceAttach) {
             above = EraStamp { epoch: core.config().epoch, era: Era(0) };
         }
-        Some(match self.equal {
-            Some(equal) => (equal, vec![source]),
-            None => (above, vec![source, target]),
-        })
+        (above, vec![source, target])
     }
+}
 
-    /// The regions to compare, in descending order: those `listed` or left over that lie within
-    /// `size` bytes.
-    pub fn regions(&self, listed: &BTreeSet<u32>, size: u64) -> Vec<u32> {
-        let all = listed.union(&self.left).copied();
-        let mut regions: Vec<u32> = all.filter(|region| is_within(*region, size)).collect();
-        regions.reverse();
-        if planted(Bug::JoinBeforeCopied) {
-            regions.clear();
-        }
-        regions
+/// Plans the next step for `rest`, the remainder of a region of which these `chunks` differ. The step
+/// copies at most `most` bytes. Returns its length, and the offsets and lengths to copy.
+pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> (u64, Vec<(u64, u64)>) {
+    let (done, len) = (rest.start % REGION / CHUNK, rest.end - rest.start);
+    // Ignore bits beyond the end: the target may already be expanded (R25), and its bitmap is
+    // untrusted input.
+    let mut bits = chunks >> done & !u64::MAX.unbounded_shl(len.div_ceil(CHUNK) as u32);
+    let (mut extents, mut budget, mut end) = (Vec::new(), (most / CHUNK) as u32, 0);
+    while bits != 0 && budget > 0 {
+        let first = bits.trailing_zeros();
+        let count = (bits >> first).trailing_ones().min(budget);
+        (bits, budget) = (bits & u64::MAX.unbounded_shl(first + count), budget - count);
+        let start = u64::from(first) * CHUNK;
+        end = len.min(start + u64::from(count) * CHUNK);
+        extents.push((rest.start + start, end - start));
     }
+    // The last chunk ends the region, so that no step is left with nothing to copy.
+    (if bits == 0 { len } else { end }, extents)
 }
 
 /// Whether a volume of `size` bytes has this region.

@@ -43,6 +43,7 @@ fn new_replica(name: char) -> NewReplica {
         incarnation: Incarnation(Uuid::from_u128(u128::from(u32::from(name)) << 8)),
         node: NodeId(node),
         pool: PoolId(Uuid::from_u128(node.into())),
+        seed: None,
     }
 }
 

@@ -20,6 +20,7 @@ fn replica(node: u64) -> NewReplica {
         incarnation: Incarnation(Uuid::from_u128(9)),
         node: NodeId(node),
         pool: PoolId(Uuid::from_u128(node.into())),
+        seed: None,
     }
 }
 

@@ -1,0 +1,176 @@
+//! Keeps clones and their sources shared when their replicas are rebuilt or moved
+//! (docs/decisions/0099-resync-by-differences.md).
+//!
+//! One member of a family is copied in full. The others wait for it, follow it into its pool, and start
+//! there as clones of a snapshot of it, their *seed*. Their resyncs then copy only what differs. Nothing
+//! here affects correctness: a resync repairs any seed.
+
+#[cfg(test)]
+mod tests;
+
+use crate::capacity::{self, Pools};
+use crate::sharing::Share;
+use metadata::{
+    ClusterVersion, Lifecycle, Location, Replica, ReplicaState, SnapshotState, State, Volume,
+};
+use types::{SnapshotId, VolumeId};
+
+/// A relative is ignored if it shares less than 1/`NEGLIGIBLE` of a volume's data.
+const NEGLIGIBLE: u64 = 10;
+/// A volume waits for a relative that has at most this many times their shared data left to copy.
+const PATIENCE: u64 = 2;
+
+/// What a new replica starts from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seed {
+    /// The snapshot that the volume was created from.
+    Origin(SnapshotId),
+    /// A hidden snapshot of this volume, which has yet to be taken.
+    Relative(VolumeId),
+}
+
+/// A volume that shares data with the one whose [`Family`] this is.
+struct Relative<'s> {
+    volume: &'s Volume,
+    seed: Seed,
+    /// The bytes that a seed from it is expected to save.
+    likely: u64,
+    /// The bytes that it certainly saves.
+    certain: u64,
+}
+
+/// The relatives of a volume from which a new replica of it could start.
+pub(crate) struct Family<'s> {
+    state: &'s State,
+    pools: &'s Pools,
+    volume: &'s Volume,
+    relatives: Vec<Relative<'s>>,
+}
+
+impl<'s> Family<'s> {
+    /// Finds the relatives in the pool of the in-sync replica that shares the most.
+    pub(crate) fn of(state: &'s State, pools: &'s Pools, volume: &'s Volume) -> Self {
+        let mut family = Self { state, pools, volume, relatives: Vec::new() };
+        let reported = in_sync(state, volume).filter_map(|replica| {
+            let pool = capacity::usage(pools, replica.location())?;
+            Some((replica.replica, pool, *pool.shares.replicas.get(&replica.replica)?))
+        });
+        let best = reported.max_by_key(|(_, _, share)| share.most);
+        let Some((own, pool, share)) = best.filter(|_| state.version >= ClusterVersion::INTEGRITY)
+        else {
+            return family;
+        };
+
+        let threshold = pool.allocated.get(&own).map_or(0, |bytes| bytes / NEGLIGIBLE);
+        for (replica, other) in &pool.shares.replicas {
+            if other.family == share.family
+                && let Some((relative, _)) = state.replica(*replica)
+                && relative.volume != volume.volume
+                && let Some((seed, likely)) = family.seed_from(relative, share, *other)
+                && likely > threshold
+            {
+                let certain = pool.shares.at_least(share, *other);
+                family.relatives.push(Relative { volume: relative, seed, likely, certain });
+            }
+        }
+        family
+    }
+
+    /// The seed that `relative` can give, and the bytes that it probably saves.
+    fn seed_from(&self, relative: &Volume, own: Share, other: Share) -> Option<(Seed, u64)> {
+        let origin = self.volume.source.and_then(|source| source.snapshot());
+        if let Some(origin) = origin.and_then(|id| self.state.snapshots.get(&id))
+            && origin.volume == relative.volume
+            && origin.state == SnapshotState::Ready
+            && !origin.hidden
+        {
+            return Some((Seed::Origin(origin.snapshot), own.most));
+        }
+        let can_snapshot = relative.lifecycle == Lifecycle::Live && !self.is_stuck(relative);
+        // A clone cannot be smaller than its snapshot.
+        let fits = relative.reserved() <= self.volume.size;
+        (can_snapshot && fits)
+            .then_some((Seed::Relative(relative.volume), own.most.min(other.head)))
+    }
+
+    fn is_stuck(&self, volume: &Volume) -> bool {
+        volume.attachment.attached_node().is_some_and(|node| self.state.is_down(node))
+    }
+
+    /// The number of relatives, which is the measure of the cost of [`Self::of`].
+    pub(crate) fn len(&self) -> usize {
+        self.relatives.len()
+    }
+
+    /// The pools that have a seed and no replica of the volume, each with the bytes that it certainly saves.
+    /// A pool comes once for each relative.
+    pub(crate) fn pools(&self) -> impl Iterator<Item = (Location, u64)> {
+        let all = self.relatives.iter().flat_map(|relative| {
+            in_sync(self.state, relative.volume)
+                .map(|replica| (replica.location(), relative.certain))
+        });
+        all.filter(|(at, _)| !self.has_replica_in(*at))
+    }
+
+    fn has_replica_in(&self, at: Location) -> bool {
+        self.volume.replicas.values().any(|replica| replica.location() == at)
+    }
+
+    /// The best seed for a new replica in pool `at`.
+    pub(crate) fn seed(&self, at: Location) -> Option<Seed> {
+        let is_there = |relative: &&Relative<'_>| {
+            in_sync(self.state, relative.volume).any(|replica| replica.location() == at)
+        };
+        let rank = |relative: &&Relative<'_>| {
+            (matches!(relative.seed, Seed::Origin(_)), relative.certain, relative.likely)
+        };
+        self.relatives.iter().filter(is_there).max_by_key(rank).map(|relative| relative.seed)
+    }
+
+    /// The relative whose rebuild or move a new replica should wait for, because no pool has a seed yet.
+    pub(crate) fn awaited(&self) -> Option<&'s Volume> {
+        if self.pools().next().is_some() {
+            return None;
+        }
+        let is_near = |relative: &&Relative<'s>| {
+            let complete = in_sync(self.state, relative.volume).map(|it| self.allocated(it)).max();
+            arriving(self.state, relative.volume).any(|target| {
+                let left = complete.unwrap_or(0).saturating_sub(self.allocated(target));
+                !self.has_replica_in(target.location()) && left <= PATIENCE * relative.likely
+            })
+        };
+        let moving = self.relatives.iter().filter(|relative| !self.is_stuck(relative.volume));
+        moving.filter(is_near).map(|relative| relative.volume).next()
+    }
+
+    /// The relatives whose only in-sync replica is in pool `at`. They can use a seed from this volume only
+    /// while it is in that pool too.
+    pub(crate) fn confined_to(&self, at: Location) -> impl Iterator<Item = &'s Volume> {
+        let is_confined =
+            move |volume: &&Volume| in_sync(self.state, volume).map(Replica::location).eq([at]);
+        self.relatives.iter().map(|relative| relative.volume).filter(is_confined)
+    }
+
+    fn allocated(&self, replica: &Replica) -> u64 {
+        let pool = capacity::usage(self.pools, replica.location());
+        pool.and_then(|pool| pool.allocated.get(&replica.replica)).copied().unwrap_or(0)
+    }
+}
+
+fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s Replica> {
+    let members = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+    members.filter(|replica| replica.state == ReplicaState::Ready && !state.is_unavailable(replica))
+}
+
+/// The replicas of `volume` that are being resynced, or will be once they have been created.
+pub(crate) fn arriving<'s>(
+    state: &'s State,
+    volume: &'s Volume,
+) -> impl Iterator<Item = &'s Replica> {
+    volume.replicas.values().filter(|replica| {
+        matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+            && !replica.paused
+            && !volume.isr.contains(&replica.replica)
+            && !state.is_unavailable(replica)
+    })
+}

@@ -18,6 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 pub const POOL_BYTES: u64 = 10 << 30;
 /// Timeout for the daemons to become ready. It only ends a hang.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
+/// User-Mode Linux occasionally hangs while it boots. It is then restarted after this time.
+const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a single readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -450,6 +452,10 @@ impl Lab {
     /// # Errors
     /// If a daemon exits or does not become ready. The message includes the end of its log.
     pub async fn wait_ready(&self, nodes: impl IntoIterator<Item = u64>) -> Result<()> {
+        let nodes: Vec<u64> = nodes.into_iter().collect();
+        for node in &nodes {
+            self.wait_for_boot(*node).await?;
+        }
         let end = Instant::now() + READY_TIMEOUT;
         for node in nodes {
             loop {
@@ -466,6 +472,20 @@ impl Lab {
                 }
                 sleep(POLL_INTERVAL).await;
             }
+        }
+        Ok(())
+    }
+
+    /// Waits until the virtual machine of `node` has booted, or restarts it. Other nodes need no wait.
+    async fn wait_for_boot(&self, node: u64) -> Result<()> {
+        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
+        let end = Instant::now() + BOOT_TIMEOUT;
+        while state.machines.contains(&node) && !machine::has_booted(&self.layout, node) {
+            if Instant::now() >= end {
+                self.kill(node)?;
+                return self.start(node);
+            }
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -314,7 +314,7 @@ pub fn start(layout: &Layout, state: &mut State, node: u64) -> Result<()> {
             continue;
         }
         if name == REPLICATOR && state.machines.contains(&node) {
-            machine::remove_management_dir(layout, node)?;
+            machine::prepare_boot(layout, node)?;
         }
         let (namespace, program, arguments) = command(layout, state, node, name);
         let process = spawn(

@@ -40,6 +40,8 @@ mount -t hostfs -o "$5" none /run/jobs
     done
 ) &
 
+: >/run/jobs/booted
+
 # Restart the replicator whenever it exits, as a supervisor would.
 while :; do
     "$3" --config "$4" || sleep 0.2

@@ -69,13 +69,22 @@ pub fn create(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
     Ok(pool)
 }
 
-/// Removes the previous kernel's management directory. A new kernel can reuse the name only once
-/// the old process has left the process table, where it may linger as a zombie.
+/// Removes what the previous kernel has left. A new kernel can reuse the name of the management
+/// directory only once the old process has left the process table, where it may linger as a zombie.
 ///
 /// # Errors
-/// If the directory is there and cannot be removed.
-pub fn remove_management_dir(layout: &Layout, node: u64) -> Result<()> {
+/// If a file is there and cannot be removed.
+pub fn prepare_boot(layout: &Layout, node: u64) -> Result<()> {
+    if has_booted(layout, node) {
+        fs::remove_file(boot_mark(layout, node))?;
+    }
     crate::down::remove_directory(&layout.node_dir(node).join(NAME))
+}
+
+/// Whether the machine has got as far as starting the replicator.
+#[must_use]
+pub fn has_booted(layout: &Layout, node: u64) -> bool {
+    boot_mark(layout, node).exists()
 }
 
 /// Returns the program and arguments that start the machine. Run them in the node's namespace.
@@ -126,6 +135,10 @@ fn data_file(layout: &Layout, node: u64) -> PathBuf {
 
 fn jobs(layout: &Layout, node: u64) -> PathBuf {
     layout.node_dir(node).join("jobs")
+}
+
+fn boot_mark(layout: &Layout, node: u64) -> PathBuf {
+    jobs(layout, node).join("booted")
 }
 
 fn init_file(layout: &Layout, node: u64) -> PathBuf {

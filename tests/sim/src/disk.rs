@@ -382,10 +382,15 @@ impl SimDisk {
         store.verifies(offset, |at| self.read(at, BLOCK as usize).ok())
     }
 
-    /// Clears all errors. Unreadable blocks become readable again, with their data.
-    pub fn heal(&mut self) {
+    /// Makes the unreadable blocks readable again, with their data.
+    pub fn heal_sectors(&mut self) {
         self.unreadable.clear();
         self.lost.clear();
+    }
+
+    /// Clears all errors.
+    pub fn heal(&mut self) {
+        self.heal_sectors();
         self.write_errors = 0;
         self.sync_errors = 0;
     }

@@ -238,7 +238,7 @@ conditions! {
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
-         with enough free space.";
+         with enough free space. Clones wait until one of them, or their source, has been rebuilt.";
     BlocksUnverified, Degraded, "recently written blocks have no trusted checksum yet",
         "All in-sync replicas have crashed. Until they have been read and compared, bit rot in these \
          blocks would go unnoticed.",

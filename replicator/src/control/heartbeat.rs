@@ -7,7 +7,6 @@ use core::sync::atomic::Ordering;
 use core::time::Duration;
 use futures::future::join_all;
 use hostio::clock::until_next;
-use metadata::ClusterVersion;
 use policy::capacity::{NodePools, Pool};
 use policy::jobs;
 use policy::liveness::HEARTBEAT_INTERVAL;

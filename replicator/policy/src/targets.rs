@@ -217,9 +217,14 @@ impl<'s> Targets<'s> {
     /// Whether a drain may be about to move a relative for which [`Self::is_followed`] would hold.
     pub(crate) fn may_be_followed(&self, volume: &Volume, replica: &Replica) -> bool {
         let at = replica.location();
+        self.is_cordoned(at) && self.family(volume).confined_to(at).next().is_some()
+    }
+
+    /// Whether a pool takes no new replicas, which is how every drain begins.
+    #[must_use]
+    pub fn is_cordoned(&self, at: Location) -> bool {
         let pool = self.state.nodes.get(&at.node).zip(self.state.pool(at));
         pool.is_some_and(|(node, pool)| node.mode(pool) != PoolMode::Active)
-            && self.family(volume).confined_to(at).next().is_some()
     }
 
     /// Whether most of the data of `replica` would stay in its pool if it left.

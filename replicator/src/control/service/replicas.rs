@@ -8,8 +8,8 @@ use crate::control::status::{invalid, refused_status};
 use client::api;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, PoolMode, Refused,
-    Replica, ReplicaState, State, Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, Refused, Replica,
+    ReplicaState, State, Volume,
 };
 use policy::targets::{Data, another_replica};
 use tonic::Status;
@@ -162,10 +162,9 @@ impl ControlService {
 
     /// Makes a drain move one member of a family first, so that the others can share its data.
     fn check_turn(&self, state: &State, record: &Volume, old: &Replica) -> Result<(), Status> {
-        if state.pool(old.location()).is_none_or(|pool| pool.mode == PoolMode::Active) {
-            return Ok(());
-        }
-        let awaited = self.0.heartbeats.with_targets(state, |it| it.awaited_relative(record));
+        let awaited = self.0.heartbeats.with_targets(state, |targets| {
+            targets.awaited_relative(record).filter(|_| targets.is_cordoned(old.location()))
+        });
         let Some(relative) = awaited.and_then(|id| state.volumes.get(&id)) else { return Ok(()) };
         Err(Status::failed_precondition(ErrorCode::VolumeNotReady.tag(format!(
             "volume {} shares its data with volume {}, which is being copied; retry when that is \

@@ -120,7 +120,7 @@ async fn used_without(lab: &Lab, gone: &[u64], names: &[&str], empty: u64) -> u6
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
-    let lab = lab_with_replacement(4, 2).await.unwrap();
+    let lab = lab_with_replacement(4, 5).await.unwrap();
     let (key, empty) = (key(&lab), free(&lab).await / lab.nodes);
     run(&lab, &format!("volume create a --size 32Mi --prefer 1,2 {key}"));
     change(&lab, "a", &Vec::from_iter((0..24).map(|at| (at, 1)))).await;

@@ -52,7 +52,7 @@ pub(crate) fn retrying<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 pub struct SnapshotSource {
     client: Client,
     manifest: Manifest,
-    /// In bytes per second. Without it, reading slows down while applications use the pool.
+    /// In bytes per second.
     pub bandwidth_limit: Option<u64>,
 }
 

@@ -21,7 +21,7 @@ const KEPT_SECONDS: u32 = 300;
 const RETRIES: u32 = 4;
 /// Ends a mover that hangs on its share. What it has uploaded or restored by then is kept.
 const DEADLINE_SECONDS: u64 = 86_400;
-/// In bytes per second: half of what a backup reads while it yields to applications.
+/// In bytes per second: half of what a backup reads from a busy node of release 0.3.0.
 const MIN_READ_RATE: u64 = 5 << 20;
 /// A Job whose pod has not started for this long is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(600);

@@ -50,7 +50,7 @@ struct Common {
     /// Create a repository if there is none, even if the target has had one.
     #[arg(long)]
     init: bool,
-    /// Read at most this much per second, such as 20Mi [default: slow down while applications use the pool].
+    /// Read at most this much per second, such as 20Mi [default: no limit].
     #[arg(long, value_name = "BYTES", value_parser = parse_nonzero_size)]
     bandwidth_limit: Option<u64>,
 }

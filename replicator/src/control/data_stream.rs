@@ -10,13 +10,11 @@ use wire::{Decoder, Encoded, Feedback, Frame, Receive, Signals};
 pub(super) struct DataStream {
     stream: Stream,
     decoder: Decoder,
-    /// Whether the peer said with its last frame that applications are waiting for small I/O.
-    pub interactive: bool,
 }
 
 impl DataStream {
     pub fn new(stream: Stream) -> Self {
-        Self { stream, decoder: Decoder::default(), interactive: false }
+        Self { stream, decoder: Decoder::default() }
     }
 
     pub async fn send(&mut self, frame: &Frame) -> io::Result<()> {
@@ -30,11 +28,9 @@ impl DataStream {
     }
 
     pub async fn receive(&mut self) -> io::Result<Frame> {
-        self.interactive = false;
         loop {
             let frame = self.decoder.next_frame().map_err(io::Error::other)?;
-            let Feedback { markers, interactive, .. } = self.decoder.take_feedback();
-            self.interactive |= interactive;
+            let Feedback { markers, .. } = self.decoder.take_feedback();
             if markers > 0 {
                 self.write(wire::acknowledgement(markers, Signals::default())).await?;
             }

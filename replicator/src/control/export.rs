@@ -15,10 +15,6 @@ use types::{Buf, REGION, SnapshotId, crc32c};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// Beside applications, a backup reads for one part in this many of the time (decision 86).
-const YIELD_FACTOR: u32 = 12;
-/// But it starts a region at least this often, so that it finishes.
-const MAX_YIELD: Duration = Duration::from_millis(100);
 
 pub(super) struct Export<'a> {
     pub node: &'a Node,
@@ -85,7 +81,8 @@ impl Export<'_> {
 }
 
 /// Sends `regions` as they are stored, until the client disconnects. Unless `list_lost` is set, a block that no
-/// replica can read is an error.
+/// replica can read is an error. `bandwidth_limit` is in bytes per second, or 0. The pools pace these reads
+/// like any bulk work (decision 101).
 pub(super) async fn send_regions(
     node: &Node,
     snapshot: SnapshotId,
@@ -94,11 +91,14 @@ pub(super) async fn send_regions(
     list_lost: bool,
     chunks: &Sender<Result<ImageChunk, Status>>,
 ) -> Result<(), Status> {
+    let interval = match bandwidth_limit {
+        0 => Duration::ZERO,
+        limit => Duration::from_secs_f64(REGION as f64 / limit as f64),
+    };
     let mut reader = SnapshotReader::new(node, snapshot);
     for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
         let began = Instant::now();
         let (data, unreadable) = reader.region(offset).await?;
-        let interval = read_interval(bandwidth_limit, reader.is_pool_in_use, began.elapsed());
         if let Some(at) = unreadable.first()
             && !reader.can_ask_all()?
         {
@@ -122,28 +122,4 @@ pub(super) async fn send_regions(
         }
     }
     Ok(())
-}
-
-/// The least time from the start of a region's read, which `took` so long, to the start of the next.
-/// `limit` is in bytes per second, or 0.
-fn read_interval(limit: u64, is_pool_in_use: bool, took: Duration) -> Duration {
-    match limit {
-        0 if is_pool_in_use => (took * YIELD_FACTOR).min(MAX_YIELD),
-        0 => Duration::ZERO,
-        _ => Duration::from_secs_f64(REGION as f64 / limit as f64),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn backup_yields_only_to_applications_and_only_without_a_limit() {
-        let ms = Duration::from_millis;
-        assert_eq!(read_interval(0, false, ms(2)), ms(0));
-        assert_eq!(read_interval(0, true, ms(2)), ms(2) * YIELD_FACTOR);
-        assert_eq!(read_interval(0, true, ms(5000)), MAX_YIELD);
-        assert_eq!(read_interval(200 << 20, true, ms(2)), ms(5));
-    }
 }

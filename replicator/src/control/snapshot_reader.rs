@@ -31,8 +31,6 @@ pub(super) struct SnapshotReader<'n> {
     verified: BTreeMap<ReplicaId, bool>,
     /// The node that answered last, or at first this one.
     preferred: NodeId,
-    /// Whether applications were using the pool that answered last.
-    pub is_pool_in_use: bool,
 }
 
 impl<'n> SnapshotReader<'n> {
@@ -43,7 +41,6 @@ impl<'n> SnapshotReader<'n> {
             sessions: BTreeMap::new(),
             verified: BTreeMap::new(),
             preferred: node.config.node,
-            is_pool_in_use: false,
         }
     }
 
@@ -201,7 +198,6 @@ impl<'n> SnapshotReader<'n> {
             None => Session::open(self.node, volume, replica).await?,
         };
         let reply = session.request(request.clone()).await?;
-        self.is_pool_in_use = session.stream.interactive;
         self.sessions.insert(replica.replica, session);
         Ok(reply)
     }

@@ -1,18 +1,24 @@
-//! A database and bulk writers share a disk that has a write cache and does one thing at a time.
+//! A database and bulk writers or a backup share a disk that has a write cache and does one thing at a time.
 
 use crate::{PoolScheduler, Submission};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Buf, Era, Instant};
+use types::{Buf, Era, Instant, REGION};
 use wire::Request;
 
 const MS: u64 = 1_000_000;
 const DATABASE: u64 = 0;
 const BULK: usize = 256 << 10;
+const BACKUP: u64 = 100;
+/// The regions that a backup has requested and not processed yet.
+const BACKUP_DEPTH: usize = 4;
 
 enum Event {
     Commit,
     Written(u64),
     Flushed,
+    Read,
+    /// The mover has processed a region, and asks for another.
+    Consumed,
 }
 
 #[derive(Default)]
@@ -24,6 +30,9 @@ struct Pool {
     /// The database's pause between commits.
     think: u64,
     background: bool,
+    /// The time that a backup's mover and link take for each region.
+    mover: u64,
+    mover_busy_until: u64,
     scheduler: PoolScheduler,
     now: u64,
     busy_until: u64,
@@ -35,8 +44,9 @@ struct Pool {
 
 #[derive(Debug)]
 struct Outcome {
-    /// The bulk writers' percentage of the disk.
+    /// The bulk work's percentage of the disk.
     share: u64,
+    commit_mean: u64,
     commit_p99: u64,
     longest_backlog: u64,
     /// The number of moments at which bulk work started, per commit.
@@ -64,6 +74,17 @@ impl Pool {
         (0..count * 16).for_each(|index| self.write(1 + index % count));
     }
 
+    fn read(&mut self) {
+        let snapshot = types::SnapshotId::default();
+        self.submit(BACKUP, Request::ReadSnapshot { snapshot, offset: 0, len: REGION as u32 });
+    }
+
+    fn start_backup(&mut self) {
+        for _ in 0..BACKUP_DEPTH {
+            self.read();
+        }
+    }
+
     fn start_database(&mut self) {
         self.events.insert((self.now, 0), Event::Commit);
     }
@@ -82,6 +103,9 @@ impl Pool {
                         self.cache,
                         Event::Written(link),
                     ),
+                    Request::ReadSnapshot { len, .. } => {
+                        (u64::from(len) * 1000 / self.mb_per_second, 0, Event::Read)
+                    }
                     _ => (self.flush, 0, Event::Flushed),
                 };
                 batches.extend((link != DATABASE).then_some(self.now));
@@ -113,6 +137,12 @@ impl Pool {
                     commits.push(now - self.commit_began);
                     self.events.insert((now + self.think, 0), Event::Commit);
                 }
+                Some(Event::Read) => {
+                    self.scheduler.answered(Instant(now), BACKUP, seq);
+                    self.mover_busy_until = self.mover_busy_until.max(now) + self.mover;
+                    self.events.insert((self.mover_busy_until, seq), Event::Consumed);
+                }
+                Some(Event::Consumed) => self.read(),
                 None => {}
             }
         }
@@ -120,6 +150,7 @@ impl Pool {
         let commit_p99 = commits[commits.len() * 99 / 100];
         Outcome {
             share: bulk / (seconds * 10 * MS),
+            commit_mean: commits.iter().sum::<u64>() / commits.len() as u64,
             commit_p99,
             longest_backlog,
             batches: batches.len() as f64 / commits.len() as f64,
@@ -195,4 +226,41 @@ fn paced_work_starts_once_per_commit() {
     pool.run(5);
     let outcome = pool.run(10);
     assert!(outcome.batches < 1.2 && outcome.share >= 70, "{outcome:?}");
+}
+
+#[test]
+fn a_backup_keeps_most_of_its_rate_beside_commits() {
+    let mut missed = Vec::new();
+    // The disk in MB/s, its flush, and the time of the mover for each MiB.
+    let hardware =
+        [(500, 2 * MS, 8 * MS), (500, 2 * MS, 0), (500, MS / 2, 8 * MS), (3000, MS / 10, MS), (150, 8 * MS, 8 * MS), (150, 8*MS, 0)];
+    for (mb_per_second, flush, mover) in hardware {
+        for (commits_per_second, least_percent) in [(1, 80), (50, 60)] {
+          for database_first in [true, false] {
+            let think = 1000 * MS / commits_per_second;
+            let new = || Pool { flush, mover, think, ..Pool::new(mb_per_second, 0) };
+            let mut idle = new();
+            idle.start_backup();
+            let alone = idle.run(10).share;
+
+            let mut pool = new();
+            if database_first {
+                pool.start_database();
+                pool.run(10);
+                pool.start_backup();
+            } else {
+                pool.start_backup();
+                pool.run(10);
+                pool.start_database();
+            }
+            let outcome = pool.run(300);
+            let limit = (flush * 38 / 10).max(5 * MS);
+            println!("{mb_per_second} {flush} {mover} {commits_per_second} {database_first} {alone} {outcome:?}");
+            if outcome.share * 100 < alone * least_percent || outcome.commit_mean > limit {
+                missed.push(format!("{mb_per_second} {flush} {mover} {commits_per_second} {database_first} {alone} {outcome:?}"));
+            }
+          }
+        }
+    }
+    assert!(missed.is_empty(), "{missed:#?}");
 }

@@ -211,7 +211,7 @@ impl Run<'_> {
         let version = |segment: u32, blob| {
             let folder = segment / SEGMENTS;
             if loaded_folder != Some(folder) {
-                before = plan.before(files, folder)?;
+                before = files.segment_files(plan.folder_before(folder))?;
                 loaded_folder = Some(folder);
             }
             Ok(plan.version(before.get(&segment), blob))

@@ -6,6 +6,7 @@ use crate::damage::{self, Packs};
 use crate::error::{Error, Result};
 use crate::layout::{DATA, MANIFEST, hash, object_path};
 use crate::manifest::{Backup, Manifest};
+use crate::segment_file::{self, SegmentFiles};
 use bytes::Bytes;
 use rustic_core::repofile::{BlobType, IndexBlob, Node, Tree};
 use rustic_core::{DataId, FileType, Id, IndexedFullStatus, TreeId};
@@ -126,6 +127,15 @@ impl Files {
     /// The folders of a backup's segments, by number.
     pub fn folders(&self, backup: &Backup) -> Result<BTreeMap<u32, Node>> {
         self.children(self.nodes(backup.tree)?.iter().find(|node| node.name == DATA))
+    }
+
+    /// Like [`Self::children`], but faster, for a folder of segments.
+    pub fn segment_files(&self, folder: Option<&Node>) -> Result<SegmentFiles> {
+        let Some(tree) = folder.and_then(|folder| folder.subtree) else {
+            return Ok(SegmentFiles::new());
+        };
+        let parsed = segment_file::parse(&self.blob(BlobType::Tree, &tree)?);
+        parsed.ok_or_else(|| Error::Damaged(format!("tree {tree}")))
     }
 
     /// The contents of a folder, by number.

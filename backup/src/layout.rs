@@ -33,6 +33,12 @@ pub fn file_node(name: &str, size: u64, version: i64) -> Node {
     Node::new_node(name.as_ref(), NodeType::File, meta)
 }
 
+/// A folder, without its contents.
+pub fn folder_node(name: &str) -> Node {
+    let meta = Metadata { mode: Some(0o755), ..Metadata::default() };
+    Node::new_node(name.as_ref(), NodeType::Dir, meta)
+}
+
 pub fn object_path(kind: FileType, id: &Id) -> String {
     let hex = id.to_hex();
     match kind {

@@ -30,6 +30,7 @@ mod repair;
 mod repository;
 mod restore;
 mod resume;
+mod segment_file;
 mod select;
 mod serve;
 mod source;

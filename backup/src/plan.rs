@@ -5,8 +5,9 @@ use crate::files::Files;
 use crate::layout::{DATA, SEGMENTS};
 use crate::manifest::{Backup, FORMAT, FORMAT_WITH_LOST_BLOCKS, Manifest};
 use crate::resume::{self, Uploaded};
+use crate::segment_file::{SegmentFile, SegmentFiles};
 use crate::source::Source;
-use jiff::Timestamp;
+use core::ops::Range;
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, Node};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +46,9 @@ impl Share {
 pub enum Need {
     /// It is taken over from the parent.
     Nothing,
-    /// The same, unless it turns out to differ.
+    /// It has no data any more, and is not read.
+    Removal,
+    /// It is taken over from the parent, unless it turns out to differ.
     Comparison,
     /// It is unchanged, but the target has lost it.
     Repair,
@@ -57,7 +60,7 @@ pub enum Need {
 pub struct Step {
     pub segment: u32,
     /// Its file in the parent.
-    pub before: Option<Node>,
+    pub before: Option<SegmentFile>,
     pub need: Need,
 }
 
@@ -139,30 +142,39 @@ impl<'a> Plan<'a> {
         self.share.is_none_or(|share| share.contains(segment))
     }
 
-    /// The parent's files in a folder.
-    pub fn before(&self, files: &Files, folder: u32) -> Result<BTreeMap<u32, Node>> {
-        files.children(self.folders.get(&folder))
+    /// A folder of the parent.
+    pub fn folder_before(&self, folder: u32) -> Option<&Node> {
+        self.folders.get(&folder)
     }
 
-    /// The segments of a folder that may have data, in ascending order.
-    pub fn steps(&self, files: &Files, folder: u32) -> Result<Vec<Step>> {
-        let mut parent_files = self.before(files, folder)?;
+    /// The parent's files in each of `folders`, which are fetched at the same time.
+    pub fn files_before(&self, files: &Files, folders: Range<u32>) -> Result<Vec<SegmentFiles>> {
+        std::thread::scope(|scope| {
+            let mut fetches = Vec::new();
+            for folder in folders {
+                let node = self.folder_before(folder);
+                fetches.push(scope.spawn(move || files.segment_files(node)));
+            }
+            let joined = fetches.into_iter().map(|fetch| fetch.join());
+            joined.map(|fetched| fetched.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+        })
+    }
+
+    /// The segments of a folder that may have data, or have a file in the parent, in ascending order.
+    pub fn steps(&self, files: &Files, folder: u32, mut parent_files: SegmentFiles) -> Vec<Step> {
         let from = self.allocated.partition_point(|segment| segment / SEGMENTS < folder);
         let to = self.allocated.partition_point(|segment| segment / SEGMENTS <= folder);
         let allocated = &self.allocated[from..to];
-        let mut segments =
-            BTreeSet::from_iter(allocated.iter().chain(parent_files.keys()).copied());
-        segments.retain(|segment| u64::from(*segment) * REGION < self.manifest.size_bytes);
+        let segments = BTreeSet::from_iter(allocated.iter().chain(parent_files.keys()).copied());
 
         let mut steps = Vec::new();
         for segment in segments {
             let before = parent_files.remove(&segment);
-            let need = if self.parent.is_none() || self.changed.contains(&segment) {
+            let need = if u64::from(segment) * REGION >= self.manifest.size_bytes {
+                Need::Removal
+            } else if self.parent.is_none() || self.changed.contains(&segment) {
                 let is_discarded = allocated.binary_search(&segment).is_err();
-                if is_discarded && !self.is_compared(segment) {
-                    continue;
-                }
-                Need::Change
+                if is_discarded && !self.is_compared(segment) { Need::Removal } else { Need::Change }
             } else if before.as_ref().is_some_and(|file| !is_stored(files, file)) {
                 Need::Repair
             } else if self.is_compared(segment) {
@@ -172,7 +184,7 @@ impl<'a> Plan<'a> {
             };
             steps.push(Step { segment, before, need });
         }
-        Ok(steps)
+        steps
     }
 
     /// The modification time of a file with the content `blob`, which was `before` in the parent.
@@ -180,25 +192,16 @@ impl<'a> Plan<'a> {
     /// `rustic_core` takes a file over if its size and time are those in a parent, so the time rises with
     /// each change. It is at least the sequence number, so that a backup shares no tree with an older one
     /// unless it has read that tree.
-    pub fn version(&self, before: Option<&Node>, blob: Id) -> i64 {
+    pub fn version(&self, before: Option<&SegmentFile>, blob: Id) -> i64 {
         match before {
-            Some(file) if only_blob(file) == Some(blob) => version_of(file),
-            _ => (before.map_or(0, version_of) + 1).max(i64::from(self.manifest.sequence as u32)),
+            Some(file) if file.only_blob() == Some(blob) => file.version(),
+            _ => (before.map_or(0, SegmentFile::version) + 1).max(i64::from(self.manifest.sequence as u32)),
         }
     }
 }
 
-pub fn version_of(file: &Node) -> i64 {
-    file.meta.mtime.map_or(0, Timestamp::as_second)
-}
-
-/// A segment may have several blobs in a repository that restic has created.
-pub fn only_blob(file: &Node) -> Option<Id> {
-    file.content.as_ref().filter(|blobs| blobs.len() == 1).map(|blobs| *blobs[0])
-}
-
-fn is_stored(files: &Files, file: &Node) -> bool {
-    file.content.iter().flatten().all(|id| files.pack_of(BlobType::Data, id).is_some())
+fn is_stored(files: &Files, file: &SegmentFile) -> bool {
+    file.blobs().iter().all(|id| files.pack_of(BlobType::Data, id).is_some())
 }
 
 /// The folders of a backup, unless damage has taken one of its trees, so that it cannot be a parent.

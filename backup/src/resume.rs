@@ -9,14 +9,14 @@ use crate::backend::Backend;
 use crate::cipher::Cipher;
 use crate::error::Result;
 use crate::files::Files;
-use crate::layout::{DATA, SEGMENTS, file_node, folder_name, hash, segment_name};
+use crate::layout::{DATA, SEGMENTS, file_node, folder_name, folder_node, hash, segment_name};
 use crate::manifest::{Backup, Manifest};
 use crate::packer::Packer;
 use crate::repository::Repository;
 use crate::source::Source;
 use crate::target::Target;
 use client::backup::now_unix_ms;
-use rustic_core::repofile::{BlobType, Metadata, Node, NodeType, SnapshotFile, Tree};
+use rustic_core::repofile::{BlobType, Node, SnapshotFile, Tree};
 use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -195,9 +195,9 @@ impl Repository {
                 nodes.push(node);
             }
             let (first_segment, _) = folder[0];
-            folders.push(folder_node(&folder_name(first_segment), add_tree(nodes)?));
+            folders.push(folder_with(&folder_name(first_segment), add_tree(nodes)?));
         }
-        let data = folder_node(DATA, add_tree(folders)?);
+        let data = folder_with(DATA, add_tree(folders)?);
         let snapshot =
             SnapshotFile { tree: add_tree(vec![data])?.into(), ..SnapshotFile::default() };
         self.add_to_index(backend, packer.finish()?)?;
@@ -229,8 +229,6 @@ impl Repository {
     }
 }
 
-fn folder_node(name: &str, tree: Id) -> Node {
-    let mut node = Node::new_node(name.as_ref(), NodeType::Dir, Metadata::default());
-    node.subtree = Some(tree.into());
-    node
+fn folder_with(name: &str, tree: Id) -> Node {
+    Node { subtree: Some(tree.into()), ..folder_node(name) }
 }

@@ -3,6 +3,7 @@
 
 mod append_only;
 mod damage;
+mod folders;
 mod long;
 mod s3;
 mod serve;
@@ -15,6 +16,7 @@ use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target}
 use core::time::Duration;
 use rustic_core::FileType;
 use rustic_core::repofile::BlobType;
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 use store::{Fault, Store};
 use types::REGION;
@@ -117,10 +119,12 @@ impl Fixture {
     fn contents(&self) -> Vec<String> {
         let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
         let read = |backup: &Backup| {
-            let folders = files.folders(backup);
-            let Ok(segments) = folders.and_then(|folders| files.children(folders.get(&0))) else {
-                return "#".to_owned();
-            };
+            let mut segments = BTreeMap::new();
+            let Ok(folders) = files.folders(backup) else { return "#".to_owned() };
+            for folder in folders.values() {
+                let Ok(children) = files.children(Some(folder)) else { return "#".to_owned() };
+                segments.extend(children);
+            }
             let letter = |index| match segments.get(&index) {
                 Some(file) => files.read(file).map_or('#', |data| data[0].into()),
                 None => '.',

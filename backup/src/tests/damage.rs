@@ -13,7 +13,7 @@ const DAY: u64 = 86_400_000;
 
 impl Fixture {
     /// Flips a bit in the chunk of a letter.
-    fn damage(&self, letter: char) {
+    pub(super) fn damage(&self, letter: char) {
         let target = &self.repository.target;
         let files = self.repository.files(&Backend::new(target, None)).unwrap();
         let entry =

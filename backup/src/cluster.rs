@@ -51,6 +51,8 @@ pub(crate) fn retrying<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
 /// A snapshot in a cluster. It needs only the calls that a data mover's certificate allows.
 pub struct SnapshotSource {
     client: Client,
+    /// For the data, which come from a node with a replica if possible.
+    replicas: Client,
     manifest: Manifest,
     /// In bytes per second.
     pub bandwidth_limit: Option<u64>,
@@ -69,14 +71,17 @@ impl SnapshotSource {
     ) -> Result<Self> {
         let request = DescribeSnapshotRequest { snapshot_id: snapshot_id.into() };
         let found = Handle::current().block_on(client.describe_snapshot(&request))?;
+        let volume = found.volume.unwrap_or_default();
+        let replicas = Handle::current().block_on(client.for_replicas_of(&volume));
         let manifest = Manifest::of(
-            found.volume.unwrap_or_default(),
+            volume,
             found.snapshot.unwrap_or_default(),
             found.wrapped_key,
         );
         let labels = labels.get(&manifest.claim).cloned().unwrap_or_default();
         Ok(Self {
-            client: client.for_images(),
+            client: client.clone(),
+            replicas,
             manifest: Manifest {
                 labels,
                 cluster: found.cluster_id,
@@ -102,7 +107,7 @@ impl SnapshotSource {
                     bandwidth_limit: self.bandwidth_limit.unwrap_or_default(),
                     list_lost: true,
                 };
-                self.client.read_snapshot(&request).await?
+                self.replicas.read_snapshot(&request).await?
             }
         };
         let ImageChunk { offset, data, crc32c: crc, lost_offsets } =

@@ -66,13 +66,14 @@ impl Repository {
                 return Ok(volume);
             }
             check_fit(&backup.manifest, &volume)?;
+            let replicas = client.for_replicas_of(&volume).await;
             let begin = RestoreBegin {
                 volume_id: volume.volume_id,
                 backup: backup.id(),
                 offset: volume.restored_bytes,
                 wrapped_key: backup.manifest.wrapped_key.clone().unwrap_or_default(),
             };
-            let (parts, mut response) = client.for_images().restore_volume(&begin).await?;
+            let (parts, mut response) = replicas.restore_volume(&begin).await?;
             tokio::select! {
                 Err(error) = reader.send(begin.offset, &parts) => Err(error),
                 restored = response.message() => Ok(restored?.ok_or_else(|| Status::aborted("the restore ended early"))?),

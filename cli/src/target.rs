@@ -133,7 +133,8 @@ impl TargetOptions {
             crate::ca::renew(path).await;
         }
         let credentials = self.credentials.as_deref().map(Credentials::follow).transpose()?;
-        let client = Client::new(self.endpoints())?.with_credentials(credentials);
+        let host = std::env::var(client::backup::HOST_VARIABLE).ok();
+        let client = Client::new(self.endpoints())?.with_credentials(credentials).on_host(host);
         let mut endpoints = client.endpoints();
         let resolver = Arc::new(NodeResolver::preferring_endpoints(&client));
         // Start with the `--on` node, so that a hung first endpoint does not delay the command.

@@ -157,6 +157,27 @@ async fn a_lost_block_costs_only_that_block() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn reads_that_are_in_flight_beside_a_bad_block_keep_their_order() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let id = create(&one, &[1, 2]).await;
+    let disk = attach(&one, &id).await;
+    for region in 0..4 {
+        write(&disk, u64::from(region) << 20, region + 1).await;
+    }
+    let snapshot_id = one.create_snapshot("first", &id).await.unwrap().snapshot_id;
+    corrupt(&mut cluster, 1, 1);
+    corrupt(&mut cluster, 2, 3);
+
+    let regions = vec![0, 1, 2, 3];
+    let request = ReadSnapshotRequest { snapshot_id, regions, ..Default::default() };
+    let mut chunks = one.for_images().read_snapshot(&request).await.unwrap();
+    for tag in 1..=4 {
+        assert_eq!(chunks.message().await.unwrap().unwrap().data[..BLOCK], block(tag));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_restored_volume_has_the_lost_blocks_of_its_backup() {
     let cluster = Cluster::start().await;
     let one = cluster.client(1);

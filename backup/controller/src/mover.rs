@@ -2,7 +2,7 @@
 
 use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, namespace, owned_by, revision, within};
 use crate::claims::created;
-use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP};
+use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP, HOST_VARIABLE};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
 use core::fmt::Display;
@@ -10,7 +10,7 @@ use core::time::Duration;
 use health::kubernetes::{is_condition_true, items, text};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The chart's PodTemplate, which mounts the volumes `certificate` and `secret`.
 const TEMPLATE: &str = "holdfast-mover";
@@ -41,6 +41,8 @@ pub struct Task<'a> {
     deadline_seconds: u64,
     retries: u32,
     kept_seconds: u32,
+    /// For each node, the bytes of the task's data that it stores.
+    local_bytes: BTreeMap<String, u64>,
 }
 
 impl<'a> Task<'a> {
@@ -54,6 +56,7 @@ impl<'a> Task<'a> {
             deadline_seconds: DEADLINE_SECONDS,
             retries: RETRIES,
             kept_seconds: KEPT_SECONDS,
+            local_bytes: BTreeMap::new(),
         }
     }
 
@@ -65,6 +68,14 @@ impl<'a> Task<'a> {
     /// Has the finished Job deleted after `seconds`, so that it runs again if it is still wanted.
     pub fn repeated_after(self, seconds: u32) -> Self {
         Self { kept_seconds: seconds, ..self }
+    }
+
+    /// Prefers to run on the `nodes` that store `bytes` of the data, which then need not cross the network.
+    pub fn near<'n>(mut self, nodes: impl IntoIterator<Item = &'n String>, bytes: u64) -> Self {
+        for node in nodes {
+            *self.local_bytes.entry(node.clone()).or_default() += bytes;
+        }
+        self
     }
 
     /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
@@ -291,6 +302,16 @@ fn last_json(log: &str) -> Option<Value> {
     candidates.find_map(|line| serde_json::from_str(line).ok())
 }
 
+/// Terms of a preferred node affinity. The node with most of the data has the highest weight that there is.
+fn preferences(local_bytes: &BTreeMap<String, u64>) -> Vec<Value> {
+    let most = local_bytes.values().copied().max().unwrap_or(0).max(1);
+    let term = |(node, bytes): (&String, &u64)| {
+        let field = json!({ "key": "metadata.name", "operator": "In", "values": [node] });
+        json!({ "weight": (100 * bytes / most).max(1), "preference": { "matchFields": [field] } })
+    };
+    local_bytes.iter().map(term).collect()
+}
+
 fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     let target = &task.target["spec"];
     let mut mounts = items(&pod, "/spec/containers/0/volumeMounts").to_vec();
@@ -312,6 +333,14 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{ "labelSelector": selector, "topologyKey": "kubernetes.io/hostname" }]);
     }
+    if !task.local_bytes.is_empty() {
+        pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
+            json!(preferences(&task.local_bytes));
+    }
+    let mut environment = items(&pod, "/spec/containers/0/env").to_vec();
+    let node_name = json!({ "fieldRef": { "fieldPath": "spec.nodeName" } });
+    environment.push(json!({ "name": HOST_VARIABLE, "valueFrom": node_name }));
+    pod["spec"]["containers"][0]["env"] = json!(environment);
     arguments.push(format!("--target={}", target["url"].as_str().unwrap_or(DIRECTORY)));
     arguments.push("--s3-credentials=/secret".into());
     arguments.push("--json".into());
@@ -366,6 +395,25 @@ mod tests {
         ] {
             assert_eq!(why_not_started(&job, &pod, refusals, now).as_deref(), expected, "{pod}");
         }
+    }
+
+    #[test]
+    fn mover_prefers_the_nodes_with_most_of_its_data_and_learns_where_it_runs() {
+        let [one, two, three] = ["one", "two", "three"].map(String::from);
+        let task = Task::new("backup", "", &Value::Null, None);
+        let task = task.near([&one, &two], 1 << 40).near([&two, &three], 1 << 20);
+        let template = json!({ "spec": { "containers": [{ "env": [{ "name": "KEPT" }] }] } });
+        let job = job(&task, template, Vec::new());
+        let pod = &job["spec"]["template"]["spec"];
+        let terms = items(pod, "/affinity/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution");
+        let mut weights = Vec::new();
+        for term in terms {
+            let node = text(term, "/preference/matchFields/0/values/0");
+            weights.push((node, term["weight"].as_u64().unwrap()));
+        }
+        assert_eq!(weights, [("one", 99), ("three", 1), ("two", 100)]);
+        let variables = items(pod, "/containers/0/env").iter().map(|it| text(it, "/name"));
+        assert_eq!(Vec::from_iter(variables), ["KEPT", HOST_VARIABLE]);
     }
 
     #[test]

@@ -160,7 +160,10 @@ impl Worker<'_> {
             arguments.push(format!("--bandwidth-limit={limit}"));
         }
         let bytes = group.snapshots.iter().map(|snapshot| snapshot.size_bytes).sum();
-        let task = task.reading(bytes, limit.and_then(|limit| types::parse_size(limit).ok()));
+        let mut task = task.reading(bytes, limit.and_then(|limit| types::parse_size(limit).ok()));
+        for snapshot in &group.snapshots {
+            task = task.near(&snapshot.nodes, snapshot.size_bytes);
+        }
         movers.start(&task, arguments).await?;
         Ok(STARTED)
     }

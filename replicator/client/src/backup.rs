@@ -23,6 +23,8 @@ pub const BASE_PREFIX: &str = "holdfast-backup/";
 pub const MANUAL: char = '@';
 /// A claim with this annotation gets a volume that awaits a restore.
 pub const RESTORE_ANNOTATION: &str = "holdfast.dev/restore-for";
+/// The environment variable that tells a data mover the name of the node that it runs on.
+pub const HOST_VARIABLE: &str = "HOLDFAST_MOVER_NODE";
 /// The exit status of a data mover whose settings are wrong, so that a retry is pointless.
 pub const EXIT_INVALID: u8 = 2;
 /// That of a data mover whose backup is complete, but has shown that earlier ones may be wrong.

@@ -118,6 +118,8 @@ pub struct Client {
     generation: Option<u64>,
     /// The value of [`SENDER`].
     sender: Option<MetadataValue<Ascii>>,
+    /// The name of the node that the caller runs on, if it is known.
+    host: Option<String>,
 }
 
 impl Client {
@@ -155,6 +157,7 @@ impl Client {
             cluster: None,
             generation: None,
             sender: None,
+            host: None,
         }
     }
 
@@ -178,6 +181,30 @@ impl Client {
         let (endpoints, credentials) = (self.endpoints(), self.credentials());
         let shared = Shared { endpoints, leader, credentials, bulk: true, ..Shared::default() };
         Self { shared: Arc::new(Mutex::new(shared)), ..self.clone() }
+    }
+
+    /// Like [`Self::for_images`], but its `[replica]` calls go to a node with an in-sync replica of `volume`,
+    /// and to the caller's own if that has one. If those cannot be reached, the leader is asked.
+    pub async fn for_replicas_of(&self, volume: &api::Volume) -> Self {
+        let usual = Vec::from_iter(self.leader().into_iter().chain(self.endpoints()));
+        let mut endpoints = Vec::new();
+        if let Some(first) = usual.first()
+            && self.follow
+            && first.shares_network().await
+        {
+            endpoints = route::replica_endpoints(volume, self.host.as_deref());
+        }
+        endpoints.extend(usual);
+        let client = self.for_images();
+        client.set_endpoints(endpoints);
+        client.set_leader(None);
+        client
+    }
+
+    /// Returns a clone that knows the name of the node that the caller runs on.
+    #[must_use]
+    pub fn on_host(&self, host: Option<String>) -> Self {
+        Self { host, ..self.clone() }
     }
 
     /// The endpoint that answered the last call for the leader.
@@ -325,7 +352,9 @@ impl Client {
                     }
                 }
                 (Scope::Leader, Verdict::Redirect(_)) => {
-                    self.forget(&endpoint, false);
+                    // Images may pass through a relay, which leads each new connection to the leader.
+                    let may_be_relayed = self.shared().bulk;
+                    self.forget(&endpoint, may_be_relayed);
                     route.unavailable()
                 }
                 (Scope::Leader | Scope::Local | Scope::Any, Verdict::Retry) => {
@@ -346,13 +375,13 @@ impl Client {
         }
     }
 
-    /// Forgets `endpoint` as the leader and, if `broken`, drops its connection.
-    fn forget(&self, endpoint: &Endpoint, broken: bool) {
+    /// Forgets `endpoint` as the leader. With `reconnect`, later calls get a new connection to it.
+    fn forget(&self, endpoint: &Endpoint, reconnect: bool) {
         let mut shared = self.shared();
         if shared.leader.as_ref() == Some(endpoint) {
             shared.leader = None;
         }
-        if broken {
+        if reconnect {
             shared.channels.remove(endpoint);
         }
     }

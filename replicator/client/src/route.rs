@@ -1,6 +1,7 @@
 //! Chooses the endpoint and backoff for each attempt of a call. This module does no I/O.
 
 use crate::Endpoint;
+use crate::api::{ReplicaStatus, Volume};
 use core::time::Duration;
 
 /// Backoff after the first failed attempt; doubles up to [`MAX_BACKOFF`].
@@ -11,7 +12,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(400);
 /// Which members may answer a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// Only the Raft leader (calls marked `[leader]`): redirects are followed.
+    /// The first member that does not redirect (calls marked `[leader]` or `[replica]`). It is remembered.
     Leader,
     /// Only the first endpoint (calls marked `[local]`).
     Local,
@@ -19,6 +20,14 @@ pub(crate) enum Scope {
     Once,
     /// The first member that responds.
     Any,
+}
+
+/// The nodes that are up and have an in-sync replica of `volume`, beginning with `host`.
+pub(crate) fn replica_endpoints(volume: &Volume, host: Option<&str>) -> Vec<Endpoint> {
+    let mut replicas = Vec::from_iter(&volume.replicas);
+    replicas.retain(|replica| replica.status() == ReplicaStatus::InSync);
+    replicas.sort_by_key(|replica| Some(replica.node_name.as_str()) != host);
+    replicas.iter().filter_map(|replica| replica.control_address.parse().ok()).collect()
 }
 
 /// The attempts of one call.

@@ -188,3 +188,30 @@ fn a_redirect_does_not_hide_what_the_leader_waits_for() {
     let newer = tonic::Status::unavailable("no leader");
     assert_eq!(crate::more_informative(waiting(), newer).message(), "no leader");
 }
+
+#[tokio::test]
+async fn images_go_to_the_nearest_replica_that_can_be_reached() {
+    use api::ReplicaStatus::{Down, InSync};
+    let replica = |name: &str, address: &str, status: api::ReplicaStatus| api::Replica {
+        node_name: name.into(),
+        control_address: address.into(),
+        status: status.into(),
+        ..api::Replica::default()
+    };
+    let replicas = vec![
+        replica("one", "10.0.0.1", InSync),
+        replica("two", "10.0.0.2", InSync),
+        replica("down", "10.0.0.3", Down),
+        replica("of 0.3.0", "", InSync),
+    ];
+    let volume = api::Volume { replicas, ..api::Volume::default() };
+    let client = Client::new(["10.0.0.9"]).unwrap();
+    for (client, expected) in [
+        (client.clone(), &["10.0.0.1", "10.0.0.2", "10.0.0.9"][..]),
+        (client.on_host(Some("two".into())), &["10.0.0.2", "10.0.0.1", "10.0.0.9"]),
+        (client.without_redirects(), &["10.0.0.9"]),
+    ] {
+        let expected = Vec::from_iter(expected.iter().copied().map(tcp));
+        assert_eq!(client.for_replicas_of(&volume).await.endpoints(), expected);
+    }
+}

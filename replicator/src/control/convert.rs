@@ -11,6 +11,10 @@ pub(super) fn node_name(state: &State, node: NodeId) -> String {
     state.nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default()
 }
 
+fn control_address(state: &State, node: NodeId) -> String {
+    state.nodes.get(&node).map(|node| node.control_address.clone()).unwrap_or_default()
+}
+
 /// Whether a write would now reach fewer replicas than desired (promise 4). Replicas on down nodes
 /// are checked separately, because only an engine removes them from the ISR, and a detached volume
 /// has no engine.
@@ -89,6 +93,7 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
                 status: replica_status(state, volume, replica).into(),
                 leaving: replica.leaving,
                 pool_id: replica.pool.to_string(),
+                control_address: control_address(state, replica.node),
             })
             .collect(),
         attached_node: attached.unwrap_or_default().0,

@@ -61,7 +61,7 @@ impl Export<'_> {
     }
 
     async fn region(&self, reader: &mut SnapshotReader<'_>, offset: u64) -> Result<Buf, Status> {
-        let (data, unreadable) = reader.region(offset).await?;
+        let (data, unreadable) = reader.region(offset, &[]).await?;
         for at in unreadable {
             if !self.skip_unreadable {
                 return Err(Status::data_loss(format!(
@@ -96,9 +96,14 @@ pub(super) async fn send_regions(
         limit => Duration::from_secs_f64(REGION as f64 / limit as f64),
     };
     let mut reader = SnapshotReader::new(node, snapshot);
-    for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
+    let offsets = Vec::from_iter(regions.into_iter().map(|region| u64::from(region) * REGION));
+    for (index, &offset) in offsets.iter().enumerate() {
+        let Ok(permit) = chunks.reserve().await else { break };
         let began = Instant::now();
-        let (data, unreadable) = reader.region(offset).await?;
+        // Each read in flight has a free place in `chunks`, so none waits for the client.
+        let depth = if bandwidth_limit == 0 { chunks.capacity() } else { 0 };
+        let later = &offsets[index + 1..];
+        let (data, unreadable) = reader.region(offset, &later[..depth.min(later.len())]).await?;
         if let Some(at) = unreadable.first()
             && !reader.can_ask_all()?
         {
@@ -116,10 +121,7 @@ pub(super) async fn send_regions(
             let _ = timeout(pause, chunks.closed()).await;
         }
         let data = data.as_slice().to_vec();
-        let chunk = ImageChunk { offset, crc32c: crc32c(&data), data, lost_offsets: unreadable };
-        if chunks.send(Ok(chunk)).await.is_err() {
-            break;
-        }
+        permit.send(Ok(ImageChunk { offset, crc32c: crc32c(&data), data, lost_offsets: unreadable }));
     }
     Ok(())
 }

@@ -43,6 +43,7 @@ mod pool_service;
 mod pool_shutdown;
 mod pool_tasks;
 mod propose;
+mod reader_session;
 mod reconcile;
 mod recovery;
 mod reopen;

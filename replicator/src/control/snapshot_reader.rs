@@ -1,9 +1,9 @@
-//! Reads a snapshot from the data ports of its replicas, one request at a time. A snapshot never
-//! changes, so this needs no engine, and any replica can take over at any point.
+//! Reads a snapshot from the data ports of its replicas. A snapshot never changes, so this needs no
+//! engine, and any replica can take over at any point.
 
 use super::damage;
-use super::data_stream::DataStream;
 use super::node::Node;
+use super::reader_session::ReaderSession;
 use core::time::Duration;
 use metadata::{ClusterVersion, Replica, Snapshot, SnapshotState};
 use policy::snapshot::readable_replicas;
@@ -12,10 +12,10 @@ use std::io;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use types::{
-    BLOCK, Buf, BufMut, Epoch, ErrorCode, LostBlocks, NodeId, REGION, ReplicaId, SnapshotId,
+    BLOCK, Buf, BufMut, ErrorCode, LostBlocks, NodeId, REGION, ReplicaId, SnapshotId,
     VolumeId, crc32c,
 };
-use wire::{Frame, Hello, Reply, Request, Role, WireError};
+use wire::{Reply, Request, WireError};
 
 /// The next replica is tried if one does not reply for this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +26,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 pub(super) struct SnapshotReader<'n> {
     node: &'n Node,
     snapshot: SnapshotId,
-    sessions: BTreeMap<ReplicaId, Session>,
+    sessions: BTreeMap<ReplicaId, ReaderSession>,
     /// The answers of [`Self::is_verified`].
     verified: BTreeMap<ReplicaId, bool>,
     /// The node that answered last, or at first this one.
@@ -69,20 +69,23 @@ impl<'n> SnapshotReader<'n> {
             }
             _ => None,
         };
-        self.ask(&request, accept).await
+        self.ask(&request, &[], accept).await
     }
 
     /// Reads the region at `offset`, and lists the blocks that are zeros in it because they are
     /// unreadable. The replicas may have different bad blocks, so it may be put together from several.
-    pub async fn region(&mut self, offset: u64) -> Result<(Buf, Vec<u64>), Status> {
-        match self.read(offset, REGION as u32).await {
+    ///
+    /// The regions at the offsets `ahead` are requested too. The caller must ask for them next, and without
+    /// waiting for anything else: a reply that stays in its socket looks like congestion to its sender.
+    pub async fn region(&mut self, offset: u64, ahead: &[u64]) -> Result<(Buf, Vec<u64>), Status> {
+        match self.read(offset, ahead, REGION as u32).await {
             Err(status) if status.code() == Code::DataLoss => {}
             read => return Ok((read?, Vec::new())),
         }
         let (mut data, mut unreadable) = (BufMut::zeroed(REGION as usize), Vec::new());
         let offsets = (offset..).step_by(BLOCK as usize);
         for (block, at) in data.as_mut_slice().chunks_mut(BLOCK as usize).zip(offsets) {
-            match self.read(at, BLOCK as u32).await {
+            match self.read(at, &[], BLOCK as u32).await {
                 Ok(read) => block.copy_from_slice(read.as_slice()),
                 Err(status) if status.code() == Code::DataLoss => unreadable.push(at),
                 Err(status) => return Err(status),
@@ -104,7 +107,7 @@ impl<'n> SnapshotReader<'n> {
     }
 
     /// Reads `len` bytes; DATA_LOSS if they are corrupt or unreadable on every replica that is up.
-    async fn read(&mut self, offset: u64, len: u32) -> Result<Buf, Status> {
+    async fn read(&mut self, offset: u64, ahead: &[u64], len: u32) -> Result<Buf, Status> {
         let accept = |reply| match reply {
             Reply::Data { data, crc }
                 if data.len() == len as usize && crc32c(data.as_slice()) == crc =>
@@ -113,12 +116,16 @@ impl<'n> SnapshotReader<'n> {
             }
             _ => None,
         };
-        self.ask(&Request::ReadSnapshot { snapshot: self.snapshot, offset, len }, accept).await
+        let snapshot = self.snapshot;
+        let request = |offset| Request::ReadSnapshot { snapshot, offset, len };
+        let ahead = Vec::from_iter(ahead.iter().copied().map(request));
+        self.ask(&request(offset), &ahead, accept).await
     }
 
     async fn ask<T>(
         &mut self,
         request: &Request,
+        ahead: &[Request],
         accept: impl Fn(Reply) -> Option<T>,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
@@ -131,7 +138,7 @@ impl<'n> SnapshotReader<'n> {
             self.prefer_verified(record.volume, &mut replicas).await;
             let mut unreadable = 0;
             for replica in &replicas {
-                let reply = timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request));
+                let reply = timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request, ahead));
                 match reply.await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(Reply::Failed(WireError::Checksum { .. } | WireError::Disk { .. })) => {
                         unreadable += 1
@@ -179,7 +186,7 @@ impl<'n> SnapshotReader<'n> {
             return *known;
         }
         let request = Request::Unverified { first: 0 };
-        let reply = timeout(REPLY_TIMEOUT, self.exchange(volume, replica, &request)).await;
+        let reply = timeout(REPLY_TIMEOUT, self.exchange(volume, replica, &request, &[])).await;
         let is_verified =
             matches!(reply, Ok(Ok(Reply::Regions { regions, .. })) if regions.is_empty());
         self.verified.insert(replica.replica, is_verified);
@@ -192,54 +199,17 @@ impl<'n> SnapshotReader<'n> {
         volume: VolumeId,
         replica: &Replica,
         request: &Request,
+        ahead: &[Request],
     ) -> io::Result<Reply> {
-        let mut session = match self.sessions.remove(&replica.replica) {
+        let kept = self.sessions.remove(&replica.replica).filter(|kept| kept.accepts(request));
+        // What was requested ahead from another replica is not needed any more.
+        self.sessions.retain(|_, other| other.is_idle());
+        let mut session = match kept {
             Some(session) => session,
-            None => Session::open(self.node, volume, replica).await?,
+            None => ReaderSession::open(self.node, volume, replica).await?,
         };
-        let reply = session.request(request.clone()).await?;
+        let reply = session.request(request, ahead).await?;
         self.sessions.insert(replica.replica, session);
         Ok(reply)
-    }
-}
-
-struct Session {
-    stream: DataStream,
-    last_seq: u64,
-}
-
-impl Session {
-    async fn open(node: &Node, volume: VolumeId, replica: &Replica) -> io::Result<Self> {
-        let address =
-            node.meta.state().pool(replica.location()).and_then(|at| at.data_address.parse().ok());
-        let address = address.ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let stream =
-            credentials::connect(node.credentials.as_ref(), address, Some(replica.node)).await?;
-        let mut session = Self { stream: DataStream::new(stream), last_seq: 0 };
-        let hello = Hello {
-            cluster: node.config.cluster,
-            to: replica.node,
-            pool: replica.pool,
-            volume,
-            replica: replica.replica,
-            incarnation: replica.incarnation,
-            sealed: Epoch(0),
-            epoch: Epoch(0),
-            instance: node.process.run,
-            process: node.process,
-            role: Role::Reader,
-        };
-        session.stream.send(&Frame::Hello(hello)).await?;
-        Ok(session)
-    }
-
-    async fn request(&mut self, request: Request) -> io::Result<Reply> {
-        self.last_seq += 1;
-        self.stream.send(&Frame::Request { seq: self.last_seq, request }).await?;
-        match self.stream.receive().await? {
-            Frame::Reply { seq, reply } if seq == self.last_seq => Ok(reply),
-            Frame::Reply { reply: Reply::Failed(error), .. } => Err(io::Error::other(error)),
-            _ => Err(io::ErrorKind::InvalidData.into()),
-        }
     }
 }

@@ -1,5 +1,6 @@
-//! The Transfer service. It checks each request on the leader, and leaves the data to a task that
-//! outlives the call, so that the task can clean up after a client that was killed.
+//! The Transfer service. It checks each request, and leaves the data to a task that outlives the call, so
+//! that the task can clean up after a client that was killed. The data of backups and restores may also
+//! pass through a node with a replica, and all else through the leader.
 
 use super::snapshot_service::ready;
 use super::validate::{self, NewVolume, RequestedSource};
@@ -18,9 +19,11 @@ use client::api::{
     ImportRequest, Passphrases, ReadSnapshotRequest, RecordBackupRequest, RecordBackupResponse,
     ReportJobsRequest, ReportJobsResponse, RestoreBegin, Volume,
 };
+use core::time::Duration;
 use encryption::Passphrase;
-use metadata::{Attachment, Command, Lifecycle, Refused, Restore, Snapshot, SnapshotState, State};
+use metadata::{Attachment, Command, Lifecycle, Refused, Replica, Restore, Snapshot, SnapshotState, State};
 use policy::jobs::Reporter;
+use policy::snapshot::readable_replicas;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,6 +32,8 @@ use types::{ErrorCode, REGION, SnapshotId, VolumeId};
 
 /// Chunks that are read ahead of the client.
 const READ_AHEAD: usize = 4;
+/// After this time without a quorum, the client of a restore tries another node.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[tonic::async_trait]
 impl Transfer for ControlService {
@@ -61,7 +66,7 @@ impl Transfer for ControlService {
     ) -> Answer<Self::ReadSnapshotStream> {
         let ReadSnapshotRequest { snapshot_id, regions, bandwidth_limit, list_lost } =
             request.into_inner();
-        let state = self.leader_state().await?;
+        let state = self.state_for_reading(&snapshot_id).await?;
         let &Snapshot { snapshot, size, .. } = ready(&state, &snapshot_id)?;
         if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
             return Err(invalid("regions", beyond, &format!("less than {}", size / REGION)));
@@ -91,7 +96,7 @@ impl Transfer for ControlService {
             let message = format!("the certificate is not for the restore of volume {volume}");
             return Err(Status::permission_denied(ErrorCode::PermissionDenied.tag(message)));
         }
-        let (size, from) = restored(&*self.leader_state().await?, volume, &begin)?;
+        let (size, from) = restored(&*self.state_for_restoring(volume).await?, volume, &begin)?;
         let ((response, stream), service) = (mpsc::channel(1), Self(Arc::clone(&self.0)));
         tokio::spawn(async move {
             let result = match attach::restore(
@@ -204,6 +209,36 @@ impl Transfer for ControlService {
 }
 
 impl ControlService {
+    /// A state that has the snapshot; a redirect if this node has no replica of it and is not the leader.
+    /// A snapshot never changes, so the state need not be current, and reading needs no leader.
+    async fn state_for_reading(&self, snapshot_id: &str) -> Result<Arc<State>, Status> {
+        let state = self.0.meta.state();
+        let is_local = ready(&state, snapshot_id)
+            .is_ok_and(|snapshot| self.serves_any(readable_replicas(&state, snapshot)));
+        if is_local { Ok(state) } else { self.leader_state().await }
+    }
+
+    /// The current state; a redirect if this node has no in-sync replica of `volume` and is not the leader.
+    async fn state_for_restoring(&self, volume: VolumeId) -> Result<Arc<State>, Status> {
+        let state = self.0.meta.state();
+        let is_local = state.volumes.get(&volume).is_some_and(|record| {
+            self.serves_any(record.isr.iter().filter_map(|id| record.replicas.get(id)))
+        });
+        if !is_local {
+            return self.leader_state().await;
+        }
+        self.0.proposer.catch_up(CATCH_UP_TIMEOUT).await?;
+        Ok(self.0.meta.state())
+    }
+
+    /// Whether one of `replicas` is on this node, and the node may act on its state (R32).
+    fn serves_any<'r>(&self, mut replicas: impl Iterator<Item = &'r Replica>) -> bool {
+        let node = &self.0;
+        node.check_not_split().is_ok()
+            && node.meta.raft_status().suspended.is_none()
+            && replicas.any(|replica| replica.node == node.config.node)
+    }
+
     async fn import(
         &self,
         unfinished: Option<VolumeId>,

@@ -153,8 +153,12 @@ impl Backend {
     pub fn verified(&self, kind: FileType, id: &Id) -> Result<Bytes> {
         let path = object_path(kind, id);
         for _ in 0..2 {
+            let read = match kind {
+                FileType::Pack => self.target.if_readable(|| self.target.get(&path))?,
+                _ => self.target.get(&path)?,
+            };
             if let Some(bytes) =
-                self.target.get(&path)?.filter(|it| kind == FileType::Config || hash(it) == *id)
+                read.filter(|it| kind == FileType::Config || hash(it) == *id)
             {
                 return Ok(bytes);
             }
@@ -239,8 +243,9 @@ impl ReadBackend for Backend {
         length: u32,
     ) -> RusticResult<Bytes> {
         let (path, offset) = (object_path(kind, id), u64::from(offset));
+        let read = || self.target.get_range(&path, offset..offset + u64::from(length));
         self.report(
-            match self.target.get_range(&path, offset..offset + u64::from(length)).transpose() {
+            match self.target.if_readable(read).transpose() {
                 Some(read) => read,
                 None => self.target.check_mounted().and(Err(Error::Damaged(path))),
             },

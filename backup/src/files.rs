@@ -94,7 +94,8 @@ impl Files {
         let target = &self.backend.target;
         let start = u64::from(blob.location.offset);
         let range = start..start + u64::from(blob.location.length);
-        let Some(stored) = target.get_range(&object_path(FileType::Pack, pack), range)? else {
+        let path = object_path(FileType::Pack, pack);
+        let Some(stored) = target.if_readable(|| target.get_range(&path, range.clone()))? else {
             return target.check_mounted().map(|()| None);
         };
         let mut plain = self.cipher.decrypt(&stored);

@@ -102,6 +102,22 @@ impl Target {
         }
     }
 
+    /// Runs `read`, and returns `None` for an object that cannot be read although the target works: it has
+    /// failed like a bad disk both before and after another object was read.
+    pub(crate) fn if_readable<T>(&self, read: impl Fn() -> Result<Option<T>>) -> Result<Option<T>> {
+        match read() {
+            Err(error) if refusal::is_read_fault(&error) => self.get("config")?.ok_or(error)?,
+            result => return result,
+        };
+        match read() {
+            Err(error) if refusal::is_read_fault(&error) => {
+                tracing::warn!(%error, "an object cannot be read");
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+
     /// Asks for the object by its name. No object of ours is empty, but some servers describe a
     /// folder as one.
     pub(crate) fn size(&self, path: &str) -> Result<Option<u64>> {
@@ -190,9 +206,10 @@ impl Target {
         Ok(())
     }
 
-    /// Takes an object out of the repository, in a way that an administrator can undo.
+    /// Takes an object out of the repository, in a way that an administrator can undo. One that cannot be
+    /// read stays, and is pruned like any pack that no index lists.
     pub(crate) fn quarantine(&self, path: &str) -> Result<()> {
-        let Some(bytes) = self.get(path)? else { return Ok(()) };
+        let Some(bytes) = self.if_readable(|| self.get(path))? else { return Ok(()) };
         self.put(&format!("holdfast/quarantine/{path}"), bytes)?;
         self.delete(path)
     }

@@ -4,6 +4,7 @@ use super::s3::CHECKSUM_SETTING;
 use crate::error::{Error, sources};
 use object_store::RetryError;
 use reqwest::StatusCode;
+use std::io;
 
 /// The final answer of an S3 server to a request that has failed.
 struct Answer<'a> {
@@ -72,6 +73,17 @@ pub fn is_refusal(error: &Error) -> bool {
     }
     matches!(error, Error::Target { error, .. }
         if matches!(**error, object_store::Error::PermissionDenied { .. }))
+}
+
+/// Whether a read has failed in the way that a bad disk below the target causes.
+pub fn is_read_fault(error: &Error) -> bool {
+    const EIO: i32 = 5;
+    if let Some(answer) = Answer::of(error) {
+        return answer.status == StatusCode::INTERNAL_SERVER_ERROR;
+    }
+    let Error::Target { error, .. } = error else { return false };
+    let mut causes = sources(&**error).filter_map(|source| source.downcast_ref::<io::Error>());
+    causes.any(|cause| cause.raw_os_error() == Some(EIO))
 }
 
 /// Replaces the failure of a first request with [`Error::Invalid`] if a setting has caused it.

@@ -66,6 +66,40 @@ fn verification_saves_the_intact_chunks_and_the_next_backup_stores_the_others() 
     assert_eq!(fixture.objects("holdfast/quarantine").len(), 1);
 }
 
+impl Fixture {
+    /// The path of the pack with the chunk of a letter.
+    fn pack_with(&self, letter: char) -> &'static str {
+        let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
+        let pack = files.pack_of(BlobType::Data, &hash(&[letter as u8; 4096])).unwrap();
+        object_path(FileType::Pack, &pack).leak()
+    }
+}
+
+#[test]
+fn a_pack_with_lasting_read_errors_is_stored_again_and_pruned() {
+    let fixture = Fixture::with(&["ab", "abc"]);
+    let pack = fixture.pack_with('a');
+    fixture.store.set(Fault::Unreadable(pack));
+    let verified = fixture.verify();
+    assert_eq!((verified.damaged_packs, verified.damaged_backups.len()), (1, 2));
+    assert_eq!(fixture.contents(), ["##", "##c"]);
+
+    assert_eq!(fixture.back_up("abd", 2).unwrap().read_bytes, 3 * REGION);
+    fixture.repository.prune().unwrap();
+    assert_eq!(fixture.contents(), ["ab", "abc", "abd"]);
+    assert_eq!(fixture.objects("data").iter().find(|path| *path == pack), None);
+    assert_eq!(fixture.verify().damaged_packs, 0);
+}
+
+#[test]
+fn read_errors_of_the_whole_target_are_not_damage() {
+    let fixture = Fixture::with(&["ab"]);
+    let pack = fixture.pack_with('a');
+    let target = &fixture.repository.target;
+    fixture.store.set(Fault::Unreadable(""));
+    assert!(matches!(target.if_readable(|| target.get(pack)), Err(crate::Error::Target { .. })));
+}
+
 #[test]
 fn a_repair_keeps_every_intact_chunk() {
     let fixture = Fixture::with(&["abcde"]);

@@ -27,6 +27,8 @@ pub enum Fault {
     AppendOnly,
     /// A ranged read returns the whole object.
     IgnoresRanges,
+    /// Reading an object whose path begins like this gives EIO.
+    Unreadable(&'static str),
 }
 
 #[derive(Clone, Debug, Default)]
@@ -95,8 +97,13 @@ impl ObjectStore for Store {
     }
 
     async fn get_opts(&self, path: &Path, mut options: GetOptions) -> Result<GetResult> {
-        if let Fault::IgnoresRanges = self.request()? {
-            options.range = None;
+        match self.request()? {
+            Fault::IgnoresRanges => options.range = None,
+            Fault::Unreadable(prefix) if path.as_ref().starts_with(prefix) && !options.head => {
+                let source = std::io::Error::from_raw_os_error(5).into();
+                return Err(object_store::Error::Generic { store: "test", source });
+            }
+            _ => {}
         }
         let is_head = options.head;
         let found = self.objects.get_opts(path, options).await?;

@@ -111,7 +111,10 @@ enum Content {
     AsBefore,
     Zeros,
     /// Without `data`, the partial snapshot has the blob.
-    Blob { blob: Id, data: Option<Vec<u8>> },
+    Blob {
+        blob: Id,
+        data: Option<Vec<u8>>,
+    },
 }
 
 struct Feeder<'a> {
@@ -264,7 +267,9 @@ impl Feeder<'_> {
         let (version, data) = match (content, &step.before) {
             (Content::Zeros, _) | (Content::AsBefore, None) => return Ok(()),
             (Content::AsBefore, Some(file)) => (file.version(), None),
-            (Content::Blob { blob, data }, before) => (self.plan.version(before.as_ref(), blob), data),
+            (Content::Blob { blob, data }, before) => {
+                (self.plan.version(before.as_ref(), blob), data)
+            }
         };
         self.counts.segments += 1;
         let node = file_node(&segment_name(step.segment), REGION, version);
@@ -276,7 +281,8 @@ impl Feeder<'_> {
     fn send_unchanged_folder(&mut self, node: &Node, segments: u64) -> Result<()> {
         if self.counts.entries == 0 {
             // The first entry with this path enters the folder.
-            let _ = self.entries.send(Entry { path: DATA.into(), node: folder_node(DATA), open: None });
+            let _ =
+                self.entries.send(Entry { path: DATA.into(), node: folder_node(DATA), open: None });
         }
         self.counts.segments += segments;
         self.counts.skipped += segments;

@@ -157,9 +157,7 @@ impl Backend {
                 FileType::Pack => self.target.if_readable(|| self.target.get(&path))?,
                 _ => self.target.get(&path)?,
             };
-            if let Some(bytes) =
-                read.filter(|it| kind == FileType::Config || hash(it) == *id)
-            {
+            if let Some(bytes) = read.filter(|it| kind == FileType::Config || hash(it) == *id) {
                 return Ok(bytes);
             }
         }
@@ -244,12 +242,10 @@ impl ReadBackend for Backend {
     ) -> RusticResult<Bytes> {
         let (path, offset) = (object_path(kind, id), u64::from(offset));
         let read = || self.target.get_range(&path, offset..offset + u64::from(length));
-        self.report(
-            match self.target.if_readable(read).transpose() {
-                Some(read) => read,
-                None => self.target.check_mounted().and(Err(Error::Damaged(path))),
-            },
-        )
+        self.report(match self.target.if_readable(read).transpose() {
+            Some(read) => read,
+            None => self.target.check_mounted().and(Err(Error::Damaged(path))),
+        })
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {

@@ -73,11 +73,7 @@ impl SnapshotSource {
         let found = Handle::current().block_on(client.describe_snapshot(&request))?;
         let volume = found.volume.unwrap_or_default();
         let replicas = Handle::current().block_on(client.for_replicas_of(&volume));
-        let manifest = Manifest::of(
-            volume,
-            found.snapshot.unwrap_or_default(),
-            found.wrapped_key,
-        );
+        let manifest = Manifest::of(volume, found.snapshot.unwrap_or_default(), found.wrapped_key);
         let labels = labels.get(&manifest.claim).cloned().unwrap_or_default();
         Ok(Self {
             client: client.clone(),

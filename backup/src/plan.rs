@@ -156,7 +156,9 @@ impl<'a> Plan<'a> {
                 fetches.push(scope.spawn(move || files.segment_files(node)));
             }
             let joined = fetches.into_iter().map(|fetch| fetch.join());
-            joined.map(|fetched| fetched.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+            joined
+                .map(|fetched| fetched.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+                .collect()
         })
     }
 
@@ -174,7 +176,11 @@ impl<'a> Plan<'a> {
                 Need::Removal
             } else if self.parent.is_none() || self.changed.contains(&segment) {
                 let is_discarded = allocated.binary_search(&segment).is_err();
-                if is_discarded && !self.is_compared(segment) { Need::Removal } else { Need::Change }
+                if is_discarded && !self.is_compared(segment) {
+                    Need::Removal
+                } else {
+                    Need::Change
+                }
             } else if before.as_ref().is_some_and(|file| !is_stored(files, file)) {
                 Need::Repair
             } else if self.is_compared(segment) {
@@ -195,7 +201,8 @@ impl<'a> Plan<'a> {
     pub fn version(&self, before: Option<&SegmentFile>, blob: Id) -> i64 {
         match before {
             Some(file) if file.only_blob() == Some(blob) => file.version(),
-            _ => (before.map_or(0, SegmentFile::version) + 1).max(i64::from(self.manifest.sequence as u32)),
+            _ => (before.map_or(0, SegmentFile::version) + 1)
+                .max(i64::from(self.manifest.sequence as u32)),
         }
     }
 }

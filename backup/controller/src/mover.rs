@@ -405,7 +405,8 @@ mod tests {
         let template = json!({ "spec": { "containers": [{ "env": [{ "name": "KEPT" }] }] } });
         let job = job(&task, template, Vec::new());
         let pod = &job["spec"]["template"]["spec"];
-        let terms = items(pod, "/affinity/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution");
+        let terms =
+            items(pod, "/affinity/nodeAffinity/preferredDuringSchedulingIgnoredDuringExecution");
         let mut weights = Vec::new();
         for term in terms {
             let node = text(term, "/preference/matchFields/0/values/0");

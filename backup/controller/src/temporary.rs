@@ -141,7 +141,8 @@ pub async fn fill(
     arguments.push(format!("--volume={id}"));
     let subject = id.parse().ok().map(Subject::Restorer);
     let task = Task::new("restore", &arguments.join(" "), &target, subject);
-    let task = task.near(volume.replicas.iter().map(|replica| &replica.node_name), volume.size_bytes);
+    let task =
+        task.near(volume.replicas.iter().map(|replica| &replica.node_name), volume.size_bytes);
     if matches!(movers.state(&task).await?, State::Absent) {
         movers.start(&task, arguments).await?;
     }

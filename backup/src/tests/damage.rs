@@ -21,6 +21,13 @@ impl Fixture {
         self.flip(&object_path(FileType::Pack, &entry.pack), entry.location.offset as usize + 20);
     }
 
+    /// The path of the pack with the chunk of a letter.
+    fn pack_with(&self, letter: char) -> &'static str {
+        let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
+        let pack = files.pack_of(BlobType::Data, &hash(&[letter as u8; 4096])).unwrap();
+        object_path(FileType::Pack, &pack).leak()
+    }
+
     fn flip(&self, path: &str, offset: usize) {
         let mut bytes = self.repository.target.get(path).unwrap().unwrap().to_vec();
         bytes[offset] ^= 1;
@@ -66,15 +73,6 @@ fn verification_saves_the_intact_chunks_and_the_next_backup_stores_the_others() 
     assert_eq!(fixture.objects("holdfast/quarantine").len(), 1);
 }
 
-impl Fixture {
-    /// The path of the pack with the chunk of a letter.
-    fn pack_with(&self, letter: char) -> &'static str {
-        let files = self.repository.files(&Backend::new(&self.repository.target, None)).unwrap();
-        let pack = files.pack_of(BlobType::Data, &hash(&[letter as u8; 4096])).unwrap();
-        object_path(FileType::Pack, &pack).leak()
-    }
-}
-
 #[test]
 fn a_pack_with_lasting_read_errors_is_stored_again_and_pruned() {
     let fixture = Fixture::with(&["ab", "abc"]);
@@ -85,8 +83,12 @@ fn a_pack_with_lasting_read_errors_is_stored_again_and_pruned() {
     assert_eq!(fixture.contents(), ["##", "##c"]);
 
     assert_eq!(fixture.back_up("abd", 2).unwrap().read_bytes, 3 * REGION);
-    fixture.repository.prune().unwrap();
     assert_eq!(fixture.contents(), ["ab", "abc", "abd"]);
+    // The pack also had the manifest of the first backup.
+    assert_eq!(fixture.damaged(), [true, false, false]);
+    fixture.repository.delete(&fixture.repository.list().unwrap()[..1]).unwrap();
+    fixture.repository.prune().unwrap();
+    assert_eq!(fixture.contents(), ["abc", "abd"]);
     assert_eq!(fixture.objects("data").iter().find(|path| *path == pack), None);
     assert_eq!(fixture.verify().damaged_packs, 0);
 }

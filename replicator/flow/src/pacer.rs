@@ -57,6 +57,8 @@ impl Bucket {
 struct Step {
     began: Instant,
     bytes: u64,
+    /// When the first of these bytes started.
+    bulk_began: Option<Instant>,
     latency: Duration,
     samples: u32,
 }
@@ -103,6 +105,7 @@ impl Pacer {
     /// Records that bulk work of this cost has started.
     pub(crate) fn started(&mut self, now: Instant, cost: u64) {
         self.step.bytes += cost;
+        self.step.bulk_began.get_or_insert(now);
         self.batches.release();
         if now.since(self.last_sample.1) > 3 * self.batches.interval() {
             self.batches.stop();
@@ -203,8 +206,10 @@ impl Pacer {
             self.batches.stop();
         }
         let Some(rate) = self.rate else {
-            if latency > goal && step.bytes > 0 {
-                self.rate = Some((0.7 * step.bytes as f64 / elapsed).max(MIN_RATE));
+            if let Some(bulk_began) = step.bulk_began.filter(|_| latency > goal) {
+                // Between rare commits, bulk work may have run for only a small part of the step.
+                let active = now.since(bulk_began).max(STEP_INTERVAL).as_secs_f64();
+                self.rate = Some((0.7 * step.bytes as f64 / active).max(MIN_RATE));
                 self.last_wait = now;
             }
             return;

@@ -121,7 +121,12 @@ pub(super) async fn send_regions(
             let _ = timeout(pause, chunks.closed()).await;
         }
         let data = data.as_slice().to_vec();
-        permit.send(Ok(ImageChunk { offset, crc32c: crc32c(&data), data, lost_offsets: unreadable }));
+        permit.send(Ok(ImageChunk {
+            offset,
+            crc32c: crc32c(&data),
+            data,
+            lost_offsets: unreadable,
+        }));
     }
     Ok(())
 }

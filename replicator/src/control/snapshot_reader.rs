@@ -12,8 +12,8 @@ use std::io;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 use types::{
-    BLOCK, Buf, BufMut, ErrorCode, LostBlocks, NodeId, REGION, ReplicaId, SnapshotId,
-    VolumeId, crc32c,
+    BLOCK, Buf, BufMut, ErrorCode, LostBlocks, NodeId, REGION, ReplicaId, SnapshotId, VolumeId,
+    crc32c,
 };
 use wire::{Reply, Request, WireError};
 
@@ -138,7 +138,8 @@ impl<'n> SnapshotReader<'n> {
             self.prefer_verified(record.volume, &mut replicas).await;
             let mut unreadable = 0;
             for replica in &replicas {
-                let reply = timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request, ahead));
+                let reply =
+                    timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request, ahead));
                 match reply.await.unwrap_or_else(|late| Err(late.into())) {
                     Ok(Reply::Failed(WireError::Checksum { .. } | WireError::Disk { .. })) => {
                         unreadable += 1

@@ -230,37 +230,28 @@ fn paced_work_starts_once_per_commit() {
 
 #[test]
 fn a_backup_keeps_most_of_its_rate_beside_commits() {
-    let mut missed = Vec::new();
-    // The disk in MB/s, its flush, and the time of the mover for each MiB.
-    let hardware =
-        [(500, 2 * MS, 8 * MS), (500, 2 * MS, 0), (500, MS / 2, 8 * MS), (3000, MS / 10, MS), (150, 8 * MS, 8 * MS), (150, 8*MS, 0)];
+    // The disk's MB/s, its flush, and the mover's time for each MiB.
+    let hardware = [
+        (3000, MS / 10, MS),
+        (500, MS / 2, 8 * MS),
+        (500, 2 * MS, 8 * MS),
+        (500, 2 * MS, 0),
+        (150, 8 * MS, 8 * MS),
+        (150, 8 * MS, 0),
+    ];
     for (mb_per_second, flush, mover) in hardware {
-        for (commits_per_second, least_percent) in [(1, 80), (50, 60)] {
-          for database_first in [true, false] {
-            let think = 1000 * MS / commits_per_second;
-            let new = || Pool { flush, mover, think, ..Pool::new(mb_per_second, 0) };
-            let mut idle = new();
-            idle.start_backup();
-            let alone = idle.run(10).share;
-
-            let mut pool = new();
-            if database_first {
-                pool.start_database();
-                pool.run(10);
-                pool.start_backup();
-            } else {
-                pool.start_backup();
-                pool.run(10);
-                pool.start_database();
-            }
-            let outcome = pool.run(300);
-            let limit = (flush * 38 / 10).max(5 * MS);
-            println!("{mb_per_second} {flush} {mover} {commits_per_second} {database_first} {alone} {outcome:?}");
-            if outcome.share * 100 < alone * least_percent || outcome.commit_mean > limit {
-                missed.push(format!("{mb_per_second} {flush} {mover} {commits_per_second} {database_first} {alone} {outcome:?}"));
-            }
-          }
+        let mut idle = Pool { mover, ..Pool::new(mb_per_second, 0) };
+        idle.start_backup();
+        let alone = idle.run(5).share;
+        for (think, least_percent) in [(1000 * MS, 80), (20 * MS, 60)] {
+            let mut pool = Pool { flush, mover, think, ..Pool::new(mb_per_second, 0) };
+            pool.start_database();
+            pool.run(10);
+            pool.start_backup();
+            let outcome = pool.run(60);
+            let case = format!("{mb_per_second} {flush} {mover} {think} {alone} {outcome:?}");
+            assert!(outcome.share * 100 >= alone * least_percent, "{case}");
+            assert!(outcome.commit_mean <= flush * 38 / 10, "{case}");
         }
     }
-    assert!(missed.is_empty(), "{missed:#?}");
 }

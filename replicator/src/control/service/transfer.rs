@@ -21,7 +21,9 @@ use client::api::{
 };
 use core::time::Duration;
 use encryption::Passphrase;
-use metadata::{Attachment, Command, Lifecycle, Refused, Replica, Restore, Snapshot, SnapshotState, State};
+use metadata::{
+    Attachment, Command, Lifecycle, Refused, Replica, Restore, Snapshot, SnapshotState, State,
+};
 use policy::jobs::Reporter;
 use policy::snapshot::readable_replicas;
 use std::sync::Arc;

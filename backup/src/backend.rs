@@ -153,9 +153,11 @@ impl Backend {
     pub fn verified(&self, kind: FileType, id: &Id) -> Result<Bytes> {
         let path = object_path(kind, id);
         for _ in 0..2 {
-            if let Some(bytes) =
-                self.target.get(&path)?.filter(|it| kind == FileType::Config || hash(it) == *id)
-            {
+            let read = match kind {
+                FileType::Pack => self.target.if_readable(|| self.target.get(&path))?,
+                _ => self.target.get(&path)?,
+            };
+            if let Some(bytes) = read.filter(|it| kind == FileType::Config || hash(it) == *id) {
                 return Ok(bytes);
             }
         }
@@ -239,12 +241,11 @@ impl ReadBackend for Backend {
         length: u32,
     ) -> RusticResult<Bytes> {
         let (path, offset) = (object_path(kind, id), u64::from(offset));
-        self.report(
-            match self.target.get_range(&path, offset..offset + u64::from(length)).transpose() {
-                Some(read) => read,
-                None => self.target.check_mounted().and(Err(Error::Damaged(path))),
-            },
-        )
+        let read = || self.target.get_range(&path, offset..offset + u64::from(length));
+        self.report(match self.target.if_readable(read).transpose() {
+            Some(read) => read,
+            None => self.target.check_mounted().and(Err(Error::Damaged(path))),
+        })
     }
 
     fn warmup_path(&self, kind: FileType, id: &Id) -> String {

@@ -83,11 +83,11 @@ pub enum Admin {
         source: ReplicaId,
         snapshot: SnapshotId,
     },
-    /// Deletes a replica, frees its space and closes its sessions. Succeeds if the replica does not
-    /// exist.
+    /// Deletes a replica and closes its sessions. Succeeds if the replica does not exist. The space of a
+    /// large one is freed in steps, which continue after the answer.
     DeleteReplica { replica: ReplicaId },
-    /// Deletes a snapshot and frees the space that only it used. Succeeds if the replica or the
-    /// snapshot does not exist.
+    /// Deletes a snapshot, and likewise frees the space that only it used. Succeeds if the replica or
+    /// the snapshot does not exist.
     DropSnapshot { replica: ReplicaId, snapshot: SnapshotId },
     /// Permanently discards a replica's head but keeps its snapshots. Its sessions are closed, and
     /// only snapshot readers can open new ones.
@@ -256,7 +256,7 @@ pub struct PoolStats {
     pub size: u64,
     /// Bytes usable for data.
     pub capacity: u64,
-    /// Unallocated bytes, whether already zeroed or not.
+    /// Unallocated bytes, whether already zeroed or not. After a large deletion it rises gradually.
     pub free: u64,
     /// Size of the pool's reserve in bytes. A single replica can take at most half of it.
     pub reserve: u64,

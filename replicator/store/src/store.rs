@@ -1,5 +1,7 @@
 //! The entry point of the crate: an open pool, its step function and its queries.
 
+use std::num::NonZeroUsize;
+
 use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
 
 use crate::api::{BlockLocation, Input, Output, PoolStats, ReplicaInfo, Usage};
@@ -161,7 +163,7 @@ impl Store {
             };
             let snapshots = state[index].snapshots();
             ReplicaInfo {
-                repeated: state[index].repeated(versions) * state.layout().extent_size,
+                repeated: state[index].repeated() * state.layout().extent_size,
                 usage: usage(None),
                 snapshot_usage: snapshots.iter().map(|s| usage(Some(s.version))).collect(),
                 available: self.pool.space().available(state, index),
@@ -232,6 +234,12 @@ impl Store {
             .bytes()
             .map(|(index, bytes)| (state[index].attrs().replica, bytes))
             .collect()
+    }
+
+    /// Sets how many entries of the maps a step may visit after a removal. Tests lower it, so that other
+    /// work overlaps with the cleanup even in a tiny pool.
+    pub fn limit_cleanup(&mut self, work: NonZeroUsize) {
+        self.pool.limit_cleanup(work.get());
     }
 
     #[must_use]

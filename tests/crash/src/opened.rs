@@ -18,6 +18,8 @@ pub(crate) struct Opened<'i, 'm> {
     pub(crate) replies: BTreeMap<(SessionId, u64), Reply>,
     ended: VecDeque<(IoId, IoResult)>,
     next: u64,
+    /// The store has asked for another step at once.
+    tick_due: bool,
     /// Whether to carry out zeroing. It is postponed until a check writes, because it takes longer
     /// than everything else.
     zeroing: bool,
@@ -34,6 +36,7 @@ impl<'i, 'm> Opened<'i, 'm> {
             replies: BTreeMap::new(),
             ended: VecDeque::new(),
             next: 1,
+            tick_due: false,
             zeroing: false,
             postponed: Vec::new(),
         })
@@ -83,6 +86,10 @@ impl<'i, 'm> Opened<'i, 'm> {
                     (id, IoResult::Done(Ok(())))
                 }
                 Output::Sync { id } => (id, IoResult::Done(Ok(()))),
+                Output::Timer(at) => {
+                    self.tick_due |= at <= self.now;
+                    continue;
+                }
                 _ => continue,
             };
             self.ended.push_back(done);
@@ -90,8 +97,14 @@ impl<'i, 'm> Opened<'i, 'm> {
     }
 
     pub(crate) fn finish(&mut self) {
-        while let Some((id, result)) = self.ended.pop_front() {
-            self.step(Input::Io { id, result });
+        loop {
+            if let Some((id, result)) = self.ended.pop_front() {
+                self.step(Input::Io { id, result });
+            } else if std::mem::take(&mut self.tick_due) {
+                self.step(Input::Tick);
+            } else {
+                return;
+            }
         }
     }
 

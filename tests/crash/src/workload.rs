@@ -3,6 +3,7 @@
 //! complete in random order. [`crate::run`] cuts power after every step.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 
 use kit::Rng;
 use kit::content::{BLOCK, SECTORS, block_bytes};
@@ -67,6 +68,8 @@ pub struct Work {
     catalogs: BTreeMap<u64, u64>,
     /// The operation that is growing the pool.
     growing: Option<u64>,
+    /// The store has asked for another step at once.
+    tick_due: bool,
     next: u64,
     next_volume: u8,
 }
@@ -90,6 +93,7 @@ impl Work {
             drops: BTreeMap::new(),
             catalogs: BTreeMap::new(),
             growing: None,
+            tick_due: false,
             next: 1,
             next_volume,
         }
@@ -159,12 +163,15 @@ impl Work {
 
     pub(crate) fn step(&mut self, input: Input, cut: &mut dyn FnMut(&Disk, &Model)) {
         let mut out = Vec::new();
+        // Requests, merges and checkpoints overlap with the cleanup after a deletion or a revert.
+        self.store.limit_cleanup(NonZeroUsize::MIN);
         self.store.take(self.now, input, &mut out);
         // Sometimes batch this input with the next. One is sure to follow while I/O is in flight.
         if self.in_flight.is_empty() || !self.rng.one_in(3) {
             self.store.persist(&mut out);
         }
         let mut changed = false;
+        self.tick_due = false;
         for output in out {
             let (id, op) = match output {
                 Output::Reply { session, seq, reply } => {
@@ -195,6 +202,10 @@ impl Work {
                     (id, DiskOp::Write { write, durable: false })
                 }
                 Output::Sync { id } => (id, DiskOp::Sync { mark: self.disk.mark() }),
+                Output::Timer(at) => {
+                    self.tick_due |= at <= self.now;
+                    continue;
+                }
                 _ => continue,
             };
             self.in_flight.push((id, op));
@@ -368,7 +379,7 @@ impl Work {
                 self.complete(0, cut);
             }
             self.pass(cut);
-            let idle = self.pending.is_empty() && self.in_flight.is_empty();
+            let idle = self.pending.is_empty() && self.in_flight.is_empty() && !self.tick_due;
             let volumes = &self.model.volumes;
             let detached = (0..volumes.len()).find(|at| {
                 volumes[*at].lifecycle == Lifecycle::Live && volumes[*at].session.is_none()
@@ -392,7 +403,7 @@ impl Work {
     /// Describes a request that can never be answered, if there is one.
     #[must_use]
     pub fn stuck(&self) -> Option<String> {
-        if !self.in_flight.is_empty() {
+        if !self.in_flight.is_empty() || self.tick_due {
             return None;
         }
         // A seal may legitimately be waiting for a lease to expire.
@@ -632,9 +643,15 @@ impl Work {
     /// Completes disk operations until the volume has no request left. Returns whether it has none.
     pub(crate) fn drain(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) -> bool {
         let n = self.model.volumes[at].n;
-        while self.pending.values().any(|(of, _)| *of == n) && !self.in_flight.is_empty() {
-            let at = self.rng.index(self.in_flight.len());
-            self.complete(at, cut);
+        while self.pending.values().any(|(of, _)| *of == n) {
+            if !self.in_flight.is_empty() {
+                let at = self.rng.index(self.in_flight.len());
+                self.complete(at, cut);
+            } else if self.tick_due {
+                self.step(Input::Tick, cut);
+            } else {
+                break;
+            }
         }
         self.pending.values().all(|(of, _)| *of != n)
     }

@@ -21,6 +21,8 @@ static ALLOCATOR: PeakAlloc = PeakAlloc;
 pub struct LongestStep {
     pub processor_time: Duration,
     pub bytes_written: u64,
+    /// The growth of the pool's free space.
+    pub bytes_freed: u64,
 }
 
 /// Every method fails if the store refuses a request or leaves it unanswered.
@@ -33,6 +35,8 @@ pub struct Driver<'a> {
     zeros: Buf,
     now: Instant,
     unanswered: usize,
+    /// The store has asked for another step at once.
+    tick_due: bool,
 }
 
 impl<'a> Driver<'a> {
@@ -46,7 +50,7 @@ impl<'a> Driver<'a> {
             checksum_cache,
         };
         let (store, zeros) = (store::open(disk, &options)?, Buf::zeroed(2 * BLOCK as usize));
-        let mut this = Self { disk, store, longest: None, zeros, now: Instant(0), unanswered: 0 };
+        let mut this = Self { disk, store, longest: None, zeros, now: Instant(0), unanswered: 0, tick_due: false };
         this.run([Input::Tick])?;
         this.now = this.now.after(LEASE);
         Ok(this)
@@ -70,6 +74,13 @@ impl<'a> Driver<'a> {
         self.admin(Admin::CreateReplica { volume, replica, incarnation, size })?;
         self.run([Input::Open { session: SessionId(n.into()), hello: hello(n, 1, Role::Engine) }])?;
         self.send(n, [Request::Seal])
+    }
+
+    /// Does `work`, and returns its longest step.
+    pub fn measure(&mut self, work: impl FnOnce(&mut Self) -> Result<()>) -> Result<LongestStep> {
+        self.longest = Some(LongestStep::default());
+        work(self)?;
+        Ok(self.longest.take().unwrap_or_default())
     }
 
     /// Sends requests to volume `n`, all at once.
@@ -102,6 +113,9 @@ impl<'a> Driver<'a> {
             for output in out.drain(..) {
                 inputs.extend(self.perform(output)?);
             }
+            if inputs.is_empty() && std::mem::take(&mut self.tick_due) {
+                inputs.push_back(Input::Tick);
+            }
         }
         match std::mem::take(&mut self.unanswered) {
             0 => Ok(()),
@@ -111,6 +125,7 @@ impl<'a> Driver<'a> {
 
     fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<()> {
         let clock = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
+        let free = self.longest.map_or(0, |_| self.store.stats().free);
         let began = self.longest.map(|_| clock()).transpose()?;
         self.store.step(self.now, input, out);
         if let Some((longest, began)) = self.longest.as_mut().zip(began) {
@@ -119,6 +134,8 @@ impl<'a> Driver<'a> {
                 if let Output::Write { data, .. } = output { data.len() as u64 } else { 0 }
             };
             longest.bytes_written = longest.bytes_written.max(out.iter().map(bytes).sum());
+            let freed = self.store.stats().free.saturating_sub(free);
+            longest.bytes_freed = longest.bytes_freed.max(freed);
         }
         Ok(())
     }
@@ -144,6 +161,10 @@ impl<'a> Driver<'a> {
                     Output::AdminDone { result: Err(error), .. } => Err(error.into()),
                     _ => Ok(None),
                 };
+            }
+            Output::Timer(at) => {
+                self.tick_due |= at <= self.now;
+                return Ok(None);
             }
             _ => return Ok(None),
         };

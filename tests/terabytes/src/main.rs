@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 use terabytes::disk::Disk;
-use terabytes::measure;
+use terabytes::{measure, pauses};
 
 use crate::daemon::Daemon;
 
@@ -24,10 +24,13 @@ struct Arguments {
     /// Directory for a temporary sparse file. Its filesystem must support direct I/O.
     #[arg(long, default_value = "/var/tmp")]
     dir: PathBuf,
+    /// Instead, measure the longest pause of operations on one volume that fills the pool.
+    #[arg(long)]
+    pauses: bool,
 }
 
 fn main() -> Result<()> {
-    let Arguments { gib, dir } = Arguments::parse();
+    let Arguments { gib, dir, pauses } = Arguments::parse();
     let (dir, size) = (tempfile::tempdir_in(dir)?, gib << 30);
     let (programs, addresses) = (std::env::current_exe()?.with_file_name(""), daemon::addresses()?);
     let mut disk = Disk::new(File::create_new(dir.path().join("pool"))?, size)?;
@@ -40,6 +43,12 @@ fn main() -> Result<()> {
     println!("| a pool of {gib} GiB | measured | goal at 4 TiB |\n|---|---|---|");
 
     let empty = measure::empty(&mut disk)?;
+    if pauses {
+        for (what, longest) in pauses::measure(&mut disk)? {
+            row(what, ms(longest.processor_time), "20 ms");
+        }
+        return Ok(());
+    }
     row("formatting writes", mb(empty.written_by_format), "100 MB");
     row("memory per TiB of empty pool", per_tib(empty.memory, size), "10 MB");
     row("memory per TiB provisioned", per_tib(empty.provisioned_memory, empty.provisioned), "1 MB");

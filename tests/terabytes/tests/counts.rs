@@ -5,7 +5,7 @@ use kit::ids::{incarnation, volume};
 use store::{Admin, DEFAULT_EXTENT_SIZE as EXTENT, StoreError};
 use terabytes::disk::Disk;
 use terabytes::driver::Driver;
-use terabytes::measure;
+use terabytes::{measure, pauses};
 use types::{BLOCK, Era, ReplicaId, SnapshotId};
 use wire::Request;
 
@@ -31,6 +31,7 @@ fn large_pools() {
     a_full_pool();
     extents_that_only_snapshots_use();
     limits_grow_with_the_pool();
+    no_step_handles_a_whole_volume();
 }
 
 fn an_empty_pool_of_4_tib() {
@@ -93,4 +94,10 @@ fn limits_grow_with_the_pool() {
     }
     let before = driver.store.replicas();
     assert!(Driver::open(&mut disk, CACHE).unwrap().store.replicas() == before);
+}
+
+fn no_step_handles_a_whole_volume() {
+    for (what, longest) in pauses::measure(&mut formatted(20 * GIB).0).unwrap() {
+        assert!(longest.bytes_freed <= 256 * EXTENT, "{what}: {longest:?}");
+    }
 }

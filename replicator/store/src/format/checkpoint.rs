@@ -148,6 +148,13 @@ pub(crate) struct Counts {
     pub(crate) exclusive: u32,
 }
 
+impl Counts {
+    /// The number of extents that the version maps together with another one.
+    pub(crate) fn shared(self) -> usize {
+        self.mapped.saturating_sub(self.exclusive) as usize
+    }
+}
+
 /// Describes the body of a checkpoint.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Body {

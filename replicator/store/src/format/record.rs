@@ -70,6 +70,16 @@ pub(crate) enum Change {
     Merged { logical: LogicalExtent, physical: PhysicalExtent },
 }
 
+impl Change {
+    /// Whether a head or a snapshot stops mapping all its extents.
+    pub(crate) fn removes_version(&self) -> bool {
+        matches!(
+            self,
+            Self::Delete | Self::DropSnapshot { .. } | Self::Revert { .. } | Self::SnapshotsOnly
+        )
+    }
+}
+
 /// Upper bound of a record's bytes, without its fingerprints or source.
 const MAX_FIXED: usize = 64;
 /// Longest encoded record, in bytes.

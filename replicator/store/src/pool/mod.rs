@@ -12,6 +12,7 @@
 
 mod catalog;
 mod checksums;
+mod cleanup;
 mod completion;
 mod damage;
 mod flush_predictor;
@@ -76,6 +77,10 @@ pub(crate) struct Pool {
     reads: Reads,
     growth: Growth,
     ios: InFlight,
+    /// See [`cleanup::WORK_PER_STEP`].
+    cleanup_work: usize,
+    /// See [`crate::state::Released::wasteful`].
+    wasteful: Vec<FamilyExtent>,
 }
 
 /// Construction and queries.
@@ -107,6 +112,8 @@ impl Pool {
             syncs,
             catalog,
             ios: InFlight::default(),
+            cleanup_work: cleanup::WORK_PER_STEP,
+            wasteful: Vec::new(),
         }
     }
 
@@ -171,7 +178,7 @@ impl Pool {
 impl Pool {
     /// Applies a change in memory and queues its log record.
     pub(crate) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
-        let (record, freed) = self.journal.commit(index, change);
+        let (record, released) = self.journal.commit(index, change);
         match change {
             Change::Create { source, size, .. } => {
                 self.syncs.add_replica(index);
@@ -187,16 +194,7 @@ impl Pool {
             Change::SnapshotsOnly => self.unverified.remove_replica(index),
             _ => {}
         }
-        if planted(Bug::ReuseBeforeUnmapped) {
-            for physical in freed {
-                self.space.put_back(physical);
-            }
-        } else if !freed.is_empty() {
-            self.space.unmapping(freed.len());
-            // Reuse must wait until the record is durable. If a crash lost it, the previous owner
-            // would get the extents back.
-            self.journal.when_durable(record, Wake::Release(freed));
-        }
+        self.release(record, released);
         record
     }
 
@@ -297,6 +295,11 @@ impl Pool {
             self.syncs.cover(index, op);
         }
         synced
+    }
+
+    /// Wakes `op` after a sync that has not started yet.
+    pub(crate) fn after_sync(&mut self, op: Key) {
+        self.syncs.wait(SyncWake::Op(op));
     }
 
     /// Wakes `op` when the data and the checksums of its replica are durable.
@@ -573,6 +576,9 @@ impl Pool {
     /// Makes freed and added extents available, and releases memory.
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
+        if self.state().needs_cleanup() {
+            self.clean_up(out);
+        }
         self.space.reclaim(self.now, out);
         self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
         self.checksums.evict();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use types::REGION;
 
-use crate::format::layout::{Region, ReplicaIndex};
+use crate::format::layout::{Region, ReplicaIndex, regions};
 use crate::format::superblock::Shutdown;
 use crate::state::PoolState;
 
@@ -67,9 +67,16 @@ impl Unverified {
 
     /// A new clone of `size` bytes may share the unverified blocks of its source.
     pub(super) fn inherit(&mut self, clone: ReplicaIndex, size: u64, source: ReplicaIndex) {
-        let shared = self.regions(source, 0).filter(|region| u64::from(*region) * REGION < size);
-        for region in shared.collect::<Vec<_>>() {
-            self.insert(clone, region);
+        let Some(words) = self.0.get(&source) else { return };
+        let end = regions(size) as u32;
+        let mut shared: BTreeMap<u32, u64> =
+            words.range(..end / BITS).map(|(word, bits)| (*word, *bits)).collect();
+        let last = words.get(&(end / BITS)).map_or(0, |bits| bits & ((1 << (end % BITS)) - 1));
+        if last != 0 {
+            shared.insert(end / BITS, last);
+        }
+        if !shared.is_empty() {
+            self.0.insert(clone, shared);
         }
     }
 

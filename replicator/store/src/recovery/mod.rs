@@ -27,7 +27,7 @@ use crate::format::layout::{Area, Generation, Layout, Lsn, PARTITION_START, PROB
 use crate::format::lost::MarkerSecret;
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::pool::{Areas, ChecksumTable, Growth, Journal, Pool, Unverified};
-use crate::state::PoolState;
+use crate::state::{PoolState, Released};
 
 /// Parameters of [`format()`].
 #[derive(Clone, Copy, Debug)]
@@ -224,6 +224,9 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
     replay::unconfirmed(disk, superblock.secret, &mut state)?;
+    while state.needs_cleanup() {
+        state.clean_up(usize::MAX, &mut Released::default());
+    }
 
     // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
     // reservation: until the superblock points to it, only this checkpoint carries it.

@@ -75,7 +75,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
             .map(|index| (index, Change::DropSnapshot { snapshot }))),
         Admin::KeepSnapshotsOnly { replica } => {
             let index = find(replica).ok_or(StoreError::Unknown { replica })?;
-            if !state.can_remap(state.versions(index).shared(0..u32::MAX)) {
+            if !state.can_remap(state.versions(index).counts(None).shared()) {
                 return Err(StoreError::MapsFull);
             }
             Ok((!state[index].attrs().snapshots_only).then_some((index, Change::SnapshotsOnly)))

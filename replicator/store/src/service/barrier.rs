@@ -23,6 +23,9 @@ use crate::format::record::Change;
 use crate::pool::{Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 
+/// The unverified regions that a close handles in one step. A crash can leave millions.
+const UNVERIFIED_PER_STEP: usize = 8192;
+
 pub(super) fn close_era(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -34,13 +37,31 @@ pub(super) fn close_era(
     if repeated && pool.journal().is_durable(pool.journal().last()) {
         return sessions.reply(pool, caller, Reply::Done, out);
     }
-    // Unverified regions move on to the next era, so that another restart lists them again.
-    let next = EraStamp { era: Era(stamp.era.0.saturating_add(1)), ..stamp };
-    let unverified: Vec<u32> = pool.unverified().regions(caller.replica, 0).collect();
-    for run in unverified.chunk_by(|a, b| a + 1 == *b) {
-        pool.record_intent(caller.replica, run[0]..run[0] + run.len() as u32, next);
+    let key = sessions.begin(caller, OpKind::CloseEra { stamp, unverified: Some(0) });
+    carry_over_unverified(pool, sessions, key);
+}
+
+/// Moves unverified regions on to the next era, so that another restart lists them again. After the last
+/// ones, starts the write-back.
+fn carry_over_unverified(pool: &mut Pool, sessions: &mut Sessions, key: Key) {
+    let Some(op) = sessions.op_mut(key) else { return };
+    let index = op.replica();
+    let OpKind::CloseEra { stamp, unverified } = op.kind_mut() else { return };
+    let next_era = EraStamp { era: Era(stamp.era.0.saturating_add(1)), ..*stamp };
+    let first = unverified.unwrap_or(0);
+    let mut regions: Vec<u32> =
+        pool.unverified().regions(index, first).take(UNVERIFIED_PER_STEP + 1).collect();
+    *unverified = regions.get(UNVERIFIED_PER_STEP).copied();
+    regions.truncate(UNVERIFIED_PER_STEP);
+    for run in regions.chunk_by(|a, b| a + 1 == *b) {
+        pool.record_intent(index, run[0]..run[0] + run.len() as u32, next_era);
     }
-    pool.after_writeback(sessions.begin(caller, OpKind::CloseEra { stamp }));
+    if unverified.is_none() {
+        return pool.after_writeback(key);
+    }
+    // Waiting for the records keeps their number bounded. The sync ends this step even if there are none.
+    pool.request_durable(pool.journal().last());
+    pool.after_sync(key);
 }
 
 pub(super) fn snapshot(
@@ -80,6 +101,9 @@ pub(super) fn close(
 /// Called after the sync, and again when the record is durable.
 pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
     let Some(op) = sessions.op(key) else { return };
+    if matches!(op.kind(), OpKind::CloseEra { unverified: Some(_), .. }) {
+        return carry_over_unverified(pool, sessions, key);
+    }
     let closes = matches!(op.kind(), OpKind::Close);
     let alive = pool.state().replica(op.replica()).is_some();
     if op.record() == RecordSeq::NONE && alive && sessions.is_awaited(key) {
@@ -106,7 +130,7 @@ pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &
 fn change(pool: &Pool, sessions: &Sessions, op: &Op) -> Result<Option<Change>, WireError> {
     let replica = &pool.state()[op.replica()];
     match *op.kind() {
-        OpKind::CloseEra { stamp } => {
+        OpKind::CloseEra { stamp, .. } => {
             Ok((stamp > replica.attrs().last_closed).then_some(Change::CloseEra { stamp }))
         }
         OpKind::Snapshot { snapshot, size, mutations } => {

@@ -219,6 +219,7 @@ impl Merges {
     /// Starts the next round if it is due, or requests the sync of the current one.
     #[inline]
     pub(super) fn pump(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
+        self.urgent.extend(pool.take_wasteful());
         if self.round.is_empty() {
             let idle = matches!(self.pace, Pace::Idle);
             // Without a backlog, the urgent extents are sparse ones in which a writer waits.

@@ -97,16 +97,7 @@ impl Service {
                 self.shutdown.begin(sessions, op, out)
             }
             Input::Admin { op, admin } => {
-                let shrinks = match admin {
-                    Admin::DropSnapshot { replica, .. } | Admin::DeleteReplica { replica } => {
-                        pool.journal().find(replica).map(|index| pool.state()[index].family())
-                    }
-                    _ => None,
-                };
                 admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);
-                if let Some(family) = shrinks {
-                    self.merges.reclaim(pool, family);
-                }
             }
             Input::Tick if pool.failed().is_some() => {}
             Input::Tick => {

@@ -48,6 +48,8 @@ pub(super) enum OpKind {
     Flush,
     CloseEra {
         stamp: EraStamp,
+        /// The first unverified region that has yet to move on to the next era.
+        unverified: Option<u32>,
     },
     Close,
 }

@@ -166,6 +166,11 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
         self.replace(logical, &entries);
     }
 
+    /// Drops some of the entries of a map that is no longer used. Returns false if there were none.
+    pub(super) fn drop_some(&mut self) -> bool {
+        self.pages.drop_some()
+    }
+
     fn remove_range(&mut self, logical: LogicalExtent, positions: Range<usize>) {
         self.len -= positions.len();
         let (page, first) = self.page_mut(logical);

@@ -8,6 +8,8 @@
 //! An extent is freed as soon as no version maps it and it is not a base. That can be seen from the
 //! entries of its logical extent, so there are no reference counts.
 
+mod removal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -15,8 +17,9 @@ use types::plant::{Bug, planted};
 
 use super::by_extent::ByExtent;
 use super::runs::Runs;
+use super::sweep::Sweep;
 use crate::format::checkpoint::{Counts, Holes};
-use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version};
+use crate::format::layout::{FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version};
 use crate::format::redirect::{Bitmap, Fingerprint};
 
 /// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
@@ -39,8 +42,10 @@ impl RedirectExtent {
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     pub(crate) freed: Vec<PhysicalExtent>,
-    /// The replicas whose heads have become the only users of an extent, and may overwrite it.
+    /// The replicas whose heads may have become the only users of an extent, and may then overwrite it.
     pub(crate) heirs: BTreeSet<ReplicaIndex>,
+    /// The logical extents in which a merge would now free an extent of a removed version.
+    pub(crate) wasteful: Vec<(FamilyIndex, LogicalExtent)>,
 }
 
 /// A replica of the family.
@@ -53,7 +58,11 @@ pub(super) struct Member {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Family {
+    index: FamilyIndex,
     runs: Runs,
+    sweep: Sweep,
+    /// An upper bound of the splits that the sweep will add.
+    reserved_splits: usize,
     members: BTreeMap<ReplicaIndex, Member>,
     /// The replica and the counts of each version, by its number.
     versions: Vec<(ReplicaIndex, Counts)>,
@@ -69,7 +78,10 @@ pub(crate) struct Family {
 impl Family {
     pub(super) fn new(index: ReplicaIndex) -> Self {
         Self {
+            index: FamilyIndex(index.0),
             runs: Runs::new(),
+            sweep: Sweep::default(),
+            reserved_splits: 0,
             members: [(index, Member { head: Version(0), mapped: 0 })].into(),
             versions: vec![(index, Counts::default())],
             redirects: ByExtent::default(),
@@ -81,6 +93,11 @@ impl Family {
 
     pub(super) fn runs(&self) -> &Runs {
         &self.runs
+    }
+
+    /// An upper bound of the places at which neighbouring versions differ.
+    pub(super) fn splits(&self) -> usize {
+        self.runs.splits() + self.reserved_splits
     }
 
     pub(super) fn members(&self) -> &BTreeMap<ReplicaIndex, Member> {
@@ -131,53 +148,6 @@ impl Family {
         self.members.entry(index).or_insert(Member { head: version, mapped: counts.mapped });
         version
     }
-
-    /// Replaces the head of a replica with a copy of its `snapshot`.
-    pub(super) fn revert(&mut self, snapshot: Version, out: &mut Released) {
-        let index = self.owner(snapshot);
-        let (old, new) = (self.head(index), self.copy(snapshot, index));
-        self.members.entry(index).and_modify(|member| member.head = new);
-        self.remove(index, &[old], out);
-    }
-
-    /// Removes versions of replica `index`: all of them, or any but its head. A family that has lost
-    /// its last member must be dropped.
-    pub(super) fn remove(&mut self, index: ReplicaIndex, gone: &[Version], out: &mut Released) {
-        if gone.contains(&self.head(index)) {
-            self.members.remove(&index);
-        }
-        if self.members.is_empty() {
-            return self.free_all(&mut out.freed);
-        }
-        // Bases come first, while they still are bases. Each is freed with the last extent above it.
-        let (bases, others): (Vec<_>, Vec<_>) = self
-            .runs
-            .remove(gone)
-            .into_iter()
-            .partition(|(at, physical)| self.is_base(*at, *physical));
-        for (logical, physical) in bases.into_iter().chain(others) {
-            self.left(index, logical, physical, out);
-        }
-        if let [only] = *self.runs.order() {
-            let (owner, counts) = &mut self.versions[only.0 as usize];
-            counts.exclusive = counts.mapped;
-            out.heirs.insert(*owner);
-        }
-    }
-
-    fn free_all(&self, freed: &mut Vec<PhysicalExtent>) {
-        let last = self.runs.order()[self.runs.order().len() - 1];
-        let earlier = self.runs.earlier_runs(0).map(|(logical, _, mapping)| (logical, mapping));
-        let bases = self.redirects.iter().map(|(logical, _, holes)| (logical, holes.base));
-        let others =
-            earlier.chain(bases).filter(|(logical, it)| it.get() != self.runs.get(last, *logical));
-        let mut others: Vec<_> = others.filter_map(|(_, mapping)| mapping.get()).collect();
-        others.sort_unstable();
-        others.dedup();
-        freed.extend(
-            others.into_iter().chain(self.runs.last_runs(0).filter_map(|(_, it)| it.get())),
-        );
-    }
 }
 
 /// Mapping and freeing extents.
@@ -214,14 +184,26 @@ impl Family {
         Some(self.owner(self.runs.users(logical, physical).next()?))
     }
 
+    /// Like [`Self::is_base`], but ignores the redirect extents that the sweep is about to free.
+    fn is_needed_base(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
+        self.redirects.of(logical).iter().any(|(above, holes)| {
+            holes.base.get() == Some(physical) && !self.awaits_sweep(logical, *above)
+        })
+    }
+
+    /// Whether an extent of the family is only waiting to be freed.
+    fn awaits_sweep(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
+        self.sweeping().is_some() && !self.is_needed(logical, physical)
+    }
+
     pub(super) fn is_needed(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
-        self.user(logical, physical).is_some() || self.is_base(logical, physical)
+        self.user(logical, physical).is_some() || self.is_needed_base(logical, physical)
     }
 
     /// Whether a mapped extent is also read through another version, and so must not be written.
     pub(super) fn is_shared(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
-        self.runs.order().len() > 1
-            && (self.users(logical, physical)[1].is_some() || self.is_base(logical, physical))
+        self.runs.versions() > 1
+            && (self.users(logical, physical)[1].is_some() || self.is_needed_base(logical, physical))
             && !planted(Bug::OverwriteSnapshot)
     }
 
@@ -234,6 +216,7 @@ impl Family {
         has_holes: bool,
         out: &mut Released,
     ) {
+        self.sweep_ahead(logical, out);
         let head = self.head(index);
         let old = self.runs.get(head, logical);
         if has_holes {
@@ -251,7 +234,8 @@ impl Family {
         self.count_member(index, 1);
         self.occupied += 1;
         if let Some(old) = old {
-            self.left(index, logical, old, out);
+            self.left_member(index, logical, old);
+            self.left_version(logical, old, out);
         }
     }
 
@@ -259,9 +243,11 @@ impl Family {
     pub(super) fn unmap(&mut self, index: ReplicaIndex, range: Range<u32>, out: &mut Released) {
         let head = self.head(index);
         for (logical, physical) in self.mapped(head, range).collect::<Vec<_>>() {
+            self.sweep_ahead(logical, out);
             self.uncount(head, logical, physical);
             self.runs.set(head, logical, None.into());
-            self.left(index, logical, physical, out);
+            self.left_member(index, logical, physical);
+            self.left_version(logical, physical, out);
         }
     }
 
@@ -270,21 +256,21 @@ impl Family {
         self.count(head, -1, -i32::from(self.users(logical, physical)[1].is_none()));
     }
 
-    /// A version of replica `index` has stopped mapping an extent.
-    fn left(
-        &mut self,
-        index: ReplicaIndex,
-        logical: LogicalExtent,
-        physical: PhysicalExtent,
-        out: &mut Released,
-    ) {
+    /// Updates the count of replica `index`, a version of which has stopped mapping an extent.
+    fn left_member(&mut self, index: ReplicaIndex, logical: LogicalExtent, physical: PhysicalExtent) {
         if self.members.contains_key(&index)
             && !self.runs.users(logical, physical).any(|user| self.owner(user) == index)
         {
             self.count_member(index, -1);
         }
+    }
+
+    /// One or more versions have stopped mapping an extent.
+    fn left_version(&mut self, logical: LogicalExtent, physical: PhysicalExtent, out: &mut Released) {
         match self.users(logical, physical) {
             [Some(_), Some(_)] => return,
+            // The extents of a sole version were all counted when the last other one was removed.
+            [Some(_), None] if self.runs.versions() == 1 => {}
             [Some(only), None] => self.count(only, 0, 1),
             [None, _] => self.unconfirmed.retain(logical, |(of, _)| of != physical),
         }
@@ -358,13 +344,14 @@ impl Family {
         Some((physical, top))
     }
 
-    /// The extent, if it is a redirect or sparse extent.
+    /// The extent, if it is a redirect or sparse extent that is still needed.
     pub(crate) fn redirect(
         &self,
         logical: LogicalExtent,
         physical: PhysicalExtent,
     ) -> Option<RedirectExtent> {
-        Some(RedirectExtent::new((logical, physical, self.holes(logical, physical)?)))
+        let holes = self.holes(logical, physical).filter(|_| !self.awaits_sweep(logical, physical))?;
+        Some(RedirectExtent::new((logical, physical, holes)))
     }
 
     /// The blocks that the base of the redirect extent `of` holds, if that base is sparse.
@@ -383,7 +370,7 @@ impl Family {
     }
 
     /// The extent to merge next: a redirect extent whose base is not one, or else the sparse extent
-    /// of a head.
+    /// of a head. If the sweep is about to free it, [`Self::redirect`] does not find it.
     pub(crate) fn next_to_merge(&self, logical: LogicalExtent) -> Option<RedirectExtent> {
         let lowest = self.redirects.of(logical).iter().find(|(_, holes)| {
             holes.base.get().is_some_and(|base| self.redirects.get(logical, base).is_none())
@@ -400,7 +387,11 @@ impl Family {
 
     /// The logical extents in which merges would free a physical extent.
     pub(crate) fn wasteful(&self) -> impl Iterator<Item = LogicalExtent> {
-        self.redirected().filter(|at| self.bases(*at).any(|base| self.user(*at, base).is_none()))
+        self.redirected().filter(|logical| self.is_wasteful(*logical))
+    }
+
+    fn is_wasteful(&self, logical: LogicalExtent) -> bool {
+        self.bases(logical).any(|base| self.user(logical, base).is_none())
     }
 
     /// The redirected blocks whose data may not be durable, with their replicas and extents.
@@ -468,6 +459,7 @@ impl Family {
         physical: PhysicalExtent,
         out: &mut Released,
     ) -> bool {
+        self.sweep_ahead(logical, out);
         let valid = self.redirect(logical, physical).is_some_and(|it| self.is_confirmed(&it));
         if valid && let Some(base) = self.remove_holes(logical, physical) {
             self.release(logical, base, out);

@@ -32,7 +32,12 @@ impl StateImage {
     pub(crate) fn of(state: &PoolState) -> Self {
         let (mut parts, replica) = (VecDeque::new(), |index| Arc::clone(&state.replicas[&index]));
         for family in state.families.values() {
-            let mut add = |index, part| parts.push_back((index, Arc::clone(family), part));
+            let mut family = Arc::clone(family);
+            // The format has no removed versions. This can take long, so checkpoints avoid it.
+            if family.sweeping().is_some() {
+                Arc::make_mut(&mut family).sweep(usize::MAX, &mut Released::default());
+            }
+            let mut add = |index, part| parts.push_back((index, Arc::clone(&family), part));
             let members = || family.members().keys().copied();
             members().for_each(|index| add(index, Part::Replica(replica(index))));
             for index in members() {
@@ -117,7 +122,9 @@ impl PoolState {
                     replica.attrs.replaced = replaced;
                     family.restore_member(index, mapped);
                     Ok(())
-                })
+                })?;
+                self.recount_later(index);
+                Ok(())
             }
             Entry::Version { number, rank, counts } => self.modify(index, |replica, family, _| {
                 let version = replica

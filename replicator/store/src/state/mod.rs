@@ -5,21 +5,24 @@
 //! requests or time.
 
 mod by_extent;
+mod cleanup;
 mod family;
 mod image;
 mod radix;
 mod runs;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod versions;
 
 use std::collections::BTreeMap;
 use std::ops::Index;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use types::{BLOCK, Epoch, Era, EraStamp, MAX_VOLUME, REGION, SnapshotId};
 
 pub(crate) use self::by_extent::ByExtent;
+use self::cleanup::{Cleanup, Recount};
 pub(crate) use self::family::{Family, RedirectExtent, Released};
 pub(crate) use self::image::StateImage;
 pub(crate) use self::radix::SparseArray;
@@ -46,18 +49,20 @@ pub(crate) struct ReplicaState {
     growth: i64,
     /// The write-intent record of each region (R17).
     intents: SparseArray<EraStamp>,
-    /// Caches [`Self::repeated`] until a version is removed. Writes can only make it too large.
-    repeated: OnceLock<u64>,
+    /// See [`Self::repeated`].
+    repeated: u64,
 }
 
 impl ReplicaState {
     /// How many more extents a rebuilt copy needs. It receives the versions in order of age, and so stores
-    /// again what a revert has brought back.
-    pub(crate) fn repeated(&self, versions: Versions<'_>) -> u64 {
-        if self.attrs.replaced.epoch == types::Epoch(0) {
-            return 0;
-        }
-        *self.repeated.get_or_init(|| versions.repeated(self.snapshots.iter().map(|it| it.version)))
+    /// again what a revert has brought back. This is an upper bound, which is recounted after a version
+    /// has been removed.
+    pub(crate) fn repeated(&self) -> u64 {
+        self.repeated
+    }
+
+    fn was_reverted(&self) -> bool {
+        self.attrs.replaced.epoch > Epoch(0)
     }
 
     pub(crate) fn attrs(&self) -> &Attributes {
@@ -133,6 +138,7 @@ pub(crate) struct PoolState {
     snapshots: u32,
     /// The number of regions in all replicas.
     regions: u64,
+    cleanup: Cleanup,
 }
 
 /// A change is inconsistent with the state. Only corruption can cause this.
@@ -169,8 +175,10 @@ impl Used {
         Ok(())
     }
 
-    fn free(&mut self, physical: PhysicalExtent) {
-        self.words[physical.0 as usize / 64] &= !(1 << (physical.0 % 64));
+    fn free(&mut self, extents: &[PhysicalExtent]) {
+        for physical in extents {
+            self.words[physical.0 as usize / 64] &= !(1 << (physical.0 % 64));
+        }
     }
 }
 
@@ -188,6 +196,7 @@ impl PoolState {
             sparse: 0,
             snapshots: 0,
             regions: 0,
+            cleanup: Cleanup::default(),
         }
     }
 
@@ -343,6 +352,20 @@ impl PoolState {
         change: &Change,
         out: &mut Released,
     ) -> Result<(), Contradiction> {
+        self.apply_without_cleanup(index, change, out)?;
+        while self.is_freeing() {
+            self.clean_up(usize::MAX, out);
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::apply`], but leaves the extents of removed versions to [`Self::clean_up`].
+    pub(crate) fn apply_without_cleanup(
+        &mut self,
+        index: ReplicaIndex,
+        change: &Change,
+        out: &mut Released,
+    ) -> Result<(), Contradiction> {
         let present = || self.replica(index).ok_or(Contradiction("no such replica"));
         match *change {
             Change::Create { volume, replica, incarnation, size, source } => {
@@ -363,19 +386,31 @@ impl PoolState {
         let (layout, from) = (self.layout, out.freed.len());
         self.modify(index, |replica, family, used| {
             replica.apply(index, change, (family, used), &layout, out)?;
-            out.freed[from..].iter().for_each(|physical| used.free(*physical));
+            used.free(&out.freed[from..]);
             replica.growth -= (out.freed.len() - from) as i64;
             Ok(())
         })?;
-        if matches!(change, Change::Delete)
-            && let Some(replica) = self.replicas.remove(&index)
-        {
-            self.regions -= layout::regions(replica.attrs.size) as u64;
-            if self.families[&replica.family].members().is_empty() {
-                self.families.remove(&replica.family);
-            }
+        if change.removes_version() {
+            let family = self[index].family;
+            self.cleanup.set_sweeping(family, self.families[&family].sweeping().is_some());
+            self.recount_later(index);
+        }
+        if matches!(change, Change::Delete) {
+            self.delete(index);
         }
         Ok(())
+    }
+
+    /// Forgets a replica that has left its family.
+    fn delete(&mut self, index: ReplicaIndex) {
+        let Some(replica) = self.replicas.remove(&index) else { return };
+        self.regions -= layout::regions(replica.attrs.size) as u64;
+        let mut family = None;
+        if self.families[&replica.family].members().is_empty() {
+            family = self.families.remove(&replica.family);
+            self.cleanup.set_sweeping(replica.family, false);
+        }
+        self.cleanup.add_deleted(Arc::unwrap_or_clone(replica).intents, family);
     }
 
     fn create(
@@ -409,7 +444,7 @@ impl PoolState {
                 snapshots,
                 growth,
                 intents,
-                repeated: OnceLock::new(),
+                repeated: 0,
             }),
         );
         self.regions += regions as u64;
@@ -426,7 +461,7 @@ impl PoolState {
         let replica = Arc::make_mut(self.replicas.get_mut(&index).ok_or(missing)?);
         let family = Arc::make_mut(self.families.get_mut(&replica.family).ok_or(missing)?);
         let totals = |of: &Family| {
-            [of.with_holes(false).len(), of.with_holes(true).len(), of.runs().splits()]
+            [of.with_holes(false).len(), of.with_holes(true).len(), of.splits()]
         };
         let (before, snapshots) = (totals(family), replica.snapshots.len() as u32);
         let result = change(replica, family, &mut self.used);
@@ -444,6 +479,78 @@ impl PoolState {
         if let Some(family) = self.families.get_mut(&family).map(Arc::make_mut) {
             family.confirm(index, block);
             family.set_present(index, block, present);
+        }
+    }
+}
+
+/// The [`cleanup`] after removals.
+impl PoolState {
+    /// Whether the maps of a family still hold removed versions.
+    pub(crate) fn is_sweeping(&self) -> bool {
+        self.cleanup.next_sweep().is_some()
+    }
+
+    /// Whether [`Self::clean_up`] may free more extents.
+    pub(crate) fn is_freeing(&self) -> bool {
+        self.cleanup.has_deleted() || self.is_sweeping()
+    }
+
+    pub(crate) fn needs_cleanup(&self) -> bool {
+        self.is_freeing() || self.cleanup.has_recounts()
+    }
+
+    /// Visits about `work` entries of the maps. The extents that this frees must not be reused before the
+    /// records of all removals are durable.
+    pub(crate) fn clean_up(&mut self, work: usize, out: &mut Released) {
+        let from = out.freed.len();
+        if let Some(family) = self.cleanup.next_sweep() {
+            self.sweep(family, work, out);
+        } else if self.cleanup.has_deleted() {
+            self.cleanup.free_deleted(work, out);
+        }
+        self.used.free(&out.freed[from..]);
+        if !self.is_freeing() {
+            self.recount(work);
+        }
+    }
+
+    fn sweep(&mut self, index: FamilyIndex, work: usize, out: &mut Released) {
+        let family = &self.families[&index];
+        let owner = family.sweeping().filter(|owner| family.members().contains_key(owner));
+        let member = owner.unwrap_or_else(|| family.representative());
+        let from = out.freed.len();
+        // It cannot fail, because the member exists.
+        let _ = self.modify(member, |replica, family, _| {
+            family.sweep(work, out);
+            if owner.is_some() {
+                replica.growth -= (out.freed.len() - from) as i64;
+            }
+            Ok(())
+        });
+        self.cleanup.set_sweeping(index, self.families[&index].sweeping().is_some());
+    }
+
+    fn recount_later(&mut self, index: ReplicaIndex) {
+        if self[index].was_reverted() {
+            self.cleanup.add_recount(index, Recount::default());
+        }
+    }
+
+    /// Continues to count the [repeated](ReplicaState::repeated) extents of a replica. Writes meanwhile
+    /// can only make the result too large.
+    fn recount(&mut self, work: usize) {
+        let Some((index, mut progress)) = self.cleanup.take_recount() else { return };
+        let Some(replica) = self.replicas.get_mut(&index) else { return };
+        let family = &self.families[&replica.family];
+        let snapshots = replica.snapshots.iter().map(|snapshot| snapshot.version);
+        let sequence: Vec<Version> = snapshots.chain([family.head(index)]).collect();
+        let mut extents = family.runs().split_extents(progress.next..u32::MAX);
+        for logical in extents.by_ref().take(work.div_ceil(sequence.len())) {
+            progress.found += family.runs().repeated(logical, &sequence);
+        }
+        match extents.next() {
+            Some(next) => self.cleanup.add_recount(index, Recount { next: next.0, ..progress }),
+            None => Arc::make_mut(replica).repeated = progress.found,
         }
     }
 }
@@ -467,7 +574,7 @@ impl ReplicaState {
             Change::Create { .. } => {}
             Change::Delete => {
                 let all = self.snapshots.drain(..).map(|it| it.version).chain([family.head(index)]);
-                family.remove(index, &Vec::from_iter(all), out);
+                family.remove(index, all.collect(), out);
             }
             Change::Resize { size } => self.attrs.size = size,
             Change::Seal { epoch, instance } => {
@@ -508,20 +615,19 @@ impl ReplicaState {
                 self.snapshots.push(Snapshot { snapshot, version, size });
             }
             Change::DropSnapshot { snapshot } => {
-                family.remove(index, &[find(snapshot)?], out);
-                self.repeated.take();
+                family.remove(index, vec![find(snapshot)?], out);
                 self.snapshots.retain(|found| found.snapshot != snapshot);
             }
             Change::Revert { snapshot, stamp } => {
                 family.revert(find(snapshot)?, out);
-                self.repeated.take();
+                self.repeated += u64::from(family.counts(family.head(index)).mapped);
                 self.attrs.replaced = self.attrs.replaced.max(stamp);
             }
             Change::SnapshotsOnly => {
                 self.attrs.snapshots_only = true;
                 // Fences the last engine, which may still run on a node that is cut off.
                 self.attrs.instance = types::EngineInstance::default();
-                family.unmap(index, 0..end, out);
+                family.empty_head(index, out);
             }
             Change::Redirected { first, ref fingerprints } => {
                 let mut blocks = first.onwards().zip(fingerprints);

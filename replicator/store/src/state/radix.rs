@@ -63,6 +63,11 @@ impl<L: Clone> Radix<L> {
         });
     }
 
+    /// Drops the last node. Returns false if there was none.
+    pub(super) fn drop_some(&mut self) -> bool {
+        std::iter::from_fn(|| self.0.pop()).any(|node| node.is_some())
+    }
+
     /// The leaves with these numbers, ascending.
     pub(super) fn range(&self, mut numbers: Range<u32>) -> impl Iterator<Item = (u32, &L)> {
         std::iter::from_fn(move || {
@@ -113,6 +118,12 @@ impl<T: Copy + Default + PartialEq> SparseArray<T> {
             }
         }
         unset
+    }
+
+    /// Drops some of the values, so that a large array can be dropped in steps. Returns false if there
+    /// were none.
+    pub(super) fn drop_some(&mut self) -> bool {
+        self.0.drop_some()
     }
 
     /// The values other than the default at these indices, ascending.

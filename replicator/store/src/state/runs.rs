@@ -23,6 +23,16 @@ use super::radix::SparseArray;
 use crate::format::checkpoint::Mapping;
 use crate::format::layout::{LogicalExtent, PhysicalExtent, Version};
 
+/// Whether the runs are up to date for a version. If they are not, the version maps nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Status {
+    Live,
+    /// The version remains, but some runs still have its former extents.
+    Emptied,
+    /// The version is in the list only because some runs still name it.
+    Removed,
+}
+
 /// Maps the logical extents of each version to physical extents.
 #[derive(Clone, Debug)]
 pub(super) struct Runs {
@@ -30,7 +40,11 @@ pub(super) struct Runs {
     order: Vec<Version>,
     /// The position of each version in `order`.
     ranks: Vec<usize>,
-    /// The numbers of removed versions.
+    /// The status of each version.
+    statuses: Vec<Status>,
+    /// The number of versions in `order` that are [`Status::Removed`].
+    removed: usize,
+    /// The numbers of removed versions that are no longer in `order`.
     unused: Vec<Version>,
     /// The last run of each logical extent. Most have no other.
     last: SparseArray<Mapping>,
@@ -45,10 +59,33 @@ type Row = SmallVec<[(usize, Mapping); 8]>;
 impl Runs {
     /// The only version is `Version(0)`, which maps nothing.
     pub(super) fn new() -> Self {
-        let (unused, last, earlier) = Default::default();
-        Self { order: vec![Version(0)], ranks: vec![0], unused, last, earlier }
+        Self {
+            order: vec![Version(0)],
+            ranks: vec![0],
+            statuses: vec![Status::Live],
+            removed: 0,
+            unused: Vec::new(),
+            last: SparseArray::default(),
+            earlier: ByExtent::default(),
+        }
     }
 
+    /// The number of versions that have not been removed.
+    pub(super) fn versions(&self) -> usize {
+        self.order.len() - self.removed
+    }
+
+    fn status(&self, version: Version) -> Status {
+        self.statuses[version.0 as usize]
+    }
+
+    /// Whether any of `versions`, which are ordered by rank, has one of `ranks`.
+    pub(super) fn any_has_rank(&self, versions: &[Version], ranks: Range<usize>) -> bool {
+        let first = versions.partition_point(|version| self.rank(*version) < ranks.start);
+        versions.get(first).is_some_and(|version| self.rank(*version) < ranks.end)
+    }
+
+    /// Includes the removed versions that have not been swept.
     pub(super) fn order(&self) -> &[Version] {
         &self.order
     }
@@ -65,6 +102,7 @@ impl Runs {
     pub(super) fn copy(&mut self, source: Version) -> Version {
         let version = self.unused.pop().unwrap_or_else(|| {
             self.ranks.push(0);
+            self.statuses.push(Status::Live);
             Version(self.ranks.len() as u32 - 1)
         });
         let rank = self.rank(source);
@@ -73,36 +111,53 @@ impl Runs {
         version
     }
 
-    /// Removes some of the versions, but not all. Returns the extents that they mapped, each once,
-    /// except for those that all versions map.
-    pub(super) fn remove(&mut self, gone: &[Version]) -> Vec<(LogicalExtent, PhysicalExtent)> {
-        let mut is_gone = vec![false; self.order.len()];
-        gone.iter().for_each(|version| is_gone[self.rank(*version)] = true);
-        let kept: Vec<usize> = (0..is_gone.len()).filter(|rank| !is_gone[*rank]).collect();
-        // For each rank, the number of remaining versions before it.
-        let before: Vec<usize> =
-            (0..=is_gone.len()).map(|rank| kept.partition_point(|at| *at < rank)).collect();
-        let mut left = Vec::new();
-        for logical in self.earlier.extents(0..u32::MAX).collect::<Vec<_>>() {
-            let (mut row, mut changed, from) = (Row::new(), false, left.len());
-            for (ranks, mapping) in self.runs(logical) {
-                let remaining = &kept[before[ranks.start]..before[ranks.end]];
-                row.extend(remaining.last().map(|rank| (*rank, mapping)));
-                changed |= is_gone[ranks.end - 1];
-                if remaining.len() < ranks.len() {
-                    left.extend(mapping.get().map(|physical| (logical, physical)));
-                }
-            }
-            left[from..].sort_unstable();
-            if changed {
-                self.store(logical, &row);
-            }
+    /// Removes some of the versions, but not all. The caller must then [sweep](Self::sweep) all
+    /// [extents with splits](Self::split_extents), and call [`Self::swept`].
+    pub(super) fn remove(&mut self, gone: &[Version]) {
+        for version in gone {
+            self.statuses[version.0 as usize] = Status::Removed;
         }
-        left.dedup();
-        self.order = kept.iter().map(|rank| self.order[*rank]).collect();
-        self.renumber(0..kept.len());
-        self.unused.extend(gone);
-        left
+        self.removed += gone.len();
+    }
+
+    /// Unmaps all extents of a version. The caller must then [sweep](Self::sweep) all extents, and call
+    /// [`Self::swept`].
+    pub(super) fn empty(&mut self, version: Version) {
+        self.statuses[version.0 as usize] = Status::Emptied;
+    }
+
+    /// Takes the removed versions out of the runs of a logical extent, and unmaps it in the `emptied` ones.
+    pub(super) fn sweep(&mut self, logical: LogicalExtent, emptied: &[Version]) {
+        let is_removed = |rank: usize| self.status(self.order[rank]) == Status::Removed;
+        if self.runs(logical).any(|(ranks, _)| is_removed(ranks.end - 1)) {
+            let row = self.runs(logical).map(|(ranks, mapping)| (ranks.end - 1, mapping)).collect();
+            self.store(logical, row);
+        }
+        for version in emptied {
+            self.set(*version, logical, None.into());
+        }
+    }
+
+    /// All runs are up to date for these versions, which were removed or else `emptied`.
+    pub(super) fn swept(&mut self, versions: &[Version], emptied: bool) {
+        for &version in versions {
+            if !emptied {
+                let rank = self.rank(version);
+                self.order.remove(rank);
+                self.renumber(rank..self.order.len());
+                self.removed -= 1;
+                self.unused.push(version);
+            } else if self.status(version) == Status::Removed {
+                // It was removed afterwards, and that sweep is not complete.
+                continue;
+            }
+            self.statuses[version.0 as usize] = Status::Live;
+        }
+    }
+
+    /// Releases some memory of maps that are no longer used. Returns false if there was no more.
+    pub(super) fn drop_some(&mut self) -> bool {
+        self.last.drop_some() || self.earlier.drop_some()
     }
 }
 
@@ -114,12 +169,15 @@ impl Runs {
     }
 
     pub(super) fn get(&self, version: Version, logical: LogicalExtent) -> Option<PhysicalExtent> {
+        if self.status(version) != Status::Live {
+            return None;
+        }
         let (rank, earlier) = (self.rank(version), self.earlier.of(logical));
         let run = earlier.get(earlier.partition_point(|(last, _)| self.rank(*last) < rank));
         run.map_or_else(|| self.last.get(logical.0), |(_, mapping)| *mapping).get()
     }
 
-    /// The runs of a logical extent, each with its ranks.
+    /// The runs of a logical extent, each with its ranks. They include what has not been swept.
     pub(super) fn runs(
         &self,
         logical: LogicalExtent,
@@ -141,22 +199,22 @@ impl Runs {
         physical: PhysicalExtent,
     ) -> impl Iterator<Item = Version> {
         let runs = self.runs(logical).filter(move |(_, mapping)| mapping.get() == Some(physical));
-        runs.flat_map(|(ranks, _)| self.order[ranks].iter().copied())
+        let versions = runs.flat_map(|(ranks, _)| self.order[ranks].iter().copied());
+        versions.filter(|version| self.status(*version) == Status::Live)
     }
 
     /// How often a physical extent returns along `sequence`, after a version that does not map it.
-    pub(super) fn repeated(&self, sequence: &[Version]) -> u64 {
-        let (mut row, mut repeated) = (Vec::new(), 0);
-        for logical in self.earlier.extents(0..u32::MAX) {
-            row.clear();
-            row.extend(sequence.iter().map(|version| self.get(*version, logical)));
-            row.dedup();
-            row.sort_unstable();
-            repeated +=
-                row.windows(2).filter(|pair| pair[0].is_some() && pair[0] == pair[1]).count()
-                    as u64;
-        }
-        repeated
+    pub(super) fn repeated(&self, logical: LogicalExtent, sequence: &[Version]) -> u64 {
+        let mut row: SmallVec<[_; 32]> =
+            sequence.iter().map(|version| self.get(*version, logical)).collect();
+        row.dedup();
+        row.sort_unstable();
+        row.windows(2).filter(|pair| pair[0].is_some() && pair[0] == pair[1]).count() as u64
+    }
+
+    /// The logical extents in `range` that have more than one run, ascending.
+    pub(super) fn split_extents(&self, range: Range<u32>) -> impl Iterator<Item = LogicalExtent> {
+        self.earlier.extents(range)
     }
 
     /// The logical extents in `range` that any version maps, ascending.
@@ -184,11 +242,28 @@ impl Runs {
                 row.push((ranks.end - 1, mapping));
             }
         }
-        self.store(logical, &row);
+        self.store(logical, row);
+    }
+
+    /// Ends each run at its last version that has not been removed, and leaves it out if there is none.
+    fn without_removed(&self, row: &Row) -> Row {
+        let mut remaining = Row::new();
+        let mut first = 0;
+        for &(last, mapping) in row {
+            let remains = |rank: &usize| self.status(self.order[*rank]) != Status::Removed;
+            if let Some(rank) = (first..=last).rfind(remains) {
+                remaining.push((rank, mapping));
+            }
+            first = last + 1;
+        }
+        remaining
     }
 
     /// Replaces the runs of a logical extent, and joins equal neighbours.
-    fn store(&mut self, logical: LogicalExtent, row: &Row) {
+    fn store(&mut self, logical: LogicalExtent, mut row: Row) {
+        if self.removed > 0 {
+            row = self.without_removed(&row);
+        }
         let splits = row.windows(2).filter(|pair| pair[0].1 != pair[1].1);
         let earlier: SmallVec<[_; 8]> =
             splits.map(|pair| (self.order[pair[0].0], pair[0].1)).collect();

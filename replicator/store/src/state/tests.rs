@@ -20,6 +20,7 @@ type Map = BTreeMap<LogicalExtent, PhysicalExtent>;
 struct Model {
     maps: BTreeMap<(ReplicaIndex, Option<SnapshotId>), Map>,
     bases: BTreeMap<PhysicalExtent, (LogicalExtent, PhysicalExtent)>,
+    snapshots_only: BTreeSet<ReplicaIndex>,
 }
 
 impl Model {
@@ -43,8 +44,13 @@ impl Model {
         all.filter(|(_, physical)| !self.is_shared(*physical)).collect()
     }
 
-    /// Makes a random change, if it is possible.
-    fn change(&mut self, step: u32, random: &mut fastrand::Rng) -> Option<(ReplicaIndex, Change)> {
+    /// Makes a random change, if it is possible. New extents are ones that are free in `state`.
+    fn change(
+        &mut self,
+        step: u32,
+        random: &mut fastrand::Rng,
+        state: &PoolState,
+    ) -> Option<(ReplicaIndex, Change)> {
         let (volume, replica, incarnation, stamp) = Default::default();
         let create = |source| {
             (
@@ -68,8 +74,14 @@ impl Model {
                 self.bases.remove(&physical)?;
                 Change::Merged { logical, physical }
             }
+            (_, None) | (9..13, _) if self.snapshots_only.contains(&index) => return None,
+            (19, None) if random.bool() => {
+                self.snapshots_only.insert(index);
+                self.maps.insert((index, None), Map::new());
+                Change::SnapshotsOnly
+            }
             (4..9, None) if self.maps.len() < 12 => {
-                let snapshot = SnapshotId::from_bytes(u128::from(step).to_le_bytes());
+                let snapshot = SnapshotId::from_bytes(u128::from(step).to_be_bytes());
                 self.maps.insert((index, Some(snapshot)), map);
                 Change::Snapshot { snapshot, size: SIZE }
             }
@@ -78,8 +90,7 @@ impl Model {
                 Change::Unmap { first: logical, count: 1 }
             }
             (_, None) if map.get(&logical).is_none_or(|it| self.is_shared(*it)) => {
-                let needed = self.needed();
-                let physical = (0..1000).map(PhysicalExtent).find(|it| !needed.contains(it))?;
+                let physical = (0..1000).map(PhysicalExtent).find(|it| !state.is_used(*it))?;
                 let old = self.maps.get_mut(&(index, None))?.insert(logical, physical);
                 self.bases.extend(old.map(|old| (physical, (logical, old))));
                 old.map_or(Change::Map { logical, physical }, |_| Change::MapRedirect {
@@ -106,19 +117,49 @@ impl Model {
         Some((index, change))
     }
 
+    /// Compares what must be exact even during a cleanup.
+    fn compare_maps(&self, state: &PoolState) {
+        for (&(index, snapshot), map) in &self.maps {
+            let (versions, version) =
+                (state.versions(index), state[index].version(snapshot).unwrap().0);
+            assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
+            assert!(
+                snapshot.is_some()
+                    || map.iter().all(|(at, it)| versions.is_shared(*at) == self.is_shared(*it))
+            );
+            assert!(state[index].repeated() >= self.repeated(index) || !state[index].was_reverted());
+        }
+        for (_, family) in state.families() {
+            for (logical, physical, _) in family.with_holes(false).iter() {
+                let found = family.redirect(logical, physical);
+                assert_eq!(found.is_some(), self.bases.contains_key(&physical));
+            }
+        }
+    }
+
+    /// How often an extent returns along the versions of a replica. Later snapshots have higher ids.
+    fn repeated(&self, index: ReplicaIndex) -> u64 {
+        let snapshots = self.maps.iter().filter(|((of, id), _)| *of == index && id.is_some());
+        let mut sequence: Vec<&Map> = snapshots.map(|(_, map)| map).collect();
+        sequence.push(&self.maps[&(index, None)]);
+        let mut repeated = 0;
+        for logical in LOGICAL.map(LogicalExtent) {
+            let mut row: Vec<_> = sequence.iter().map(|map| map.get(&logical)).collect();
+            row.dedup();
+            let stored: Vec<_> = row.into_iter().flatten().collect();
+            repeated += stored.len() - BTreeSet::from_iter(&stored).len();
+        }
+        repeated as u64
+    }
+
     fn compare(&self, state: &PoolState) {
         let used = (0..state.layout.extents).map(PhysicalExtent).filter(|it| state.is_used(*it));
         assert_eq!((used.collect(), state.redirects()), (self.needed(), self.bases.len()));
         for (&(index, snapshot), map) in &self.maps {
             let (versions, version) =
                 (state.versions(index), state[index].version(snapshot).unwrap().0);
-            assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
             let exclusive = map.values().filter(|it| self.users(**it) == 1).count() as u32;
             assert_eq!(versions.counts(version), Counts { mapped: map.len() as u32, exclusive });
-            assert!(
-                snapshot.is_some()
-                    || map.iter().all(|(at, it)| versions.is_shared(*at) == self.is_shared(*it))
-            );
             let own = self
                 .maps
                 .iter()
@@ -138,18 +179,25 @@ fn through_a_checkpoint(state: &PoolState) -> PoolState {
     let checkpoint = Checkpoint { first_lsn: Lsn(0), body: encoder.body() };
     let take = |index, entry| restored.restore(index, entry).map_err(|it| it.0);
     checkpoint.entries(|_| Ok(BufMut::copy_of(body.as_slice())), take).unwrap();
-    assert_eq!((restored.splits, restored.snapshots), (state.splits, state.snapshots));
+    assert!(restored.splits <= state.splits && restored.snapshots == state.snapshots);
+    assert!(restored.splits == state.splits || state.is_sweeping());
+    while restored.needs_cleanup() {
+        restored.clean_up(1, &mut Released::default());
+    }
     restored
+}
+
+fn empty_state() -> PoolState {
+    PoolState::new(Layout::new(32 << 20, EXTENT).unwrap())
 }
 
 #[test]
 fn versions_behave_like_separate_maps() {
-    let (mut state, mut model) =
-        (PoolState::new(Layout::new(32 << 20, EXTENT).unwrap()), Model::default());
+    let (mut state, mut model) = (empty_state(), Model::default());
     let mut random = fastrand::Rng::with_seed(1);
     for step in 0..30_000 {
         let (needed, writable, mut out) = (model.needed(), model.writable(), Released::default());
-        let Some((index, change)) = model.change(step, &mut random) else { continue };
+        let Some((index, change)) = model.change(step, &mut random, &state) else { continue };
         state.apply(index, &change, &mut out).unwrap();
         out.freed.sort_unstable();
         assert!(needed.difference(&model.needed()).eq(&out.freed), "{change:?}");
@@ -159,6 +207,47 @@ fn versions_behave_like_separate_maps() {
         if step % 17 == 0 {
             state = through_a_checkpoint(&state);
         }
+        model.compare_maps(&state);
         model.compare(&state);
     }
+}
+
+/// `replayed` is what recovery would make of the same records.
+#[test]
+fn changes_during_a_cleanup_give_the_same_state_as_after_it() {
+    let (mut state, mut replayed, mut model) = (empty_state(), empty_state(), Model::default());
+    let mut random = fastrand::Rng::with_seed(2);
+    let (mut overlaps, mut completions) = (0, 0);
+    for step in 0..40_000 {
+        let (needed, writable, mut out) = (model.needed(), model.writable(), Released::default());
+        let Some((index, change)) = model.change(step, &mut random, &state) else { continue };
+        overlaps += u32::from(state.is_sweeping());
+        state.apply_without_cleanup(index, &change, &mut out).unwrap();
+        replayed.apply(index, &change, &mut Released::default()).unwrap();
+        for (heir, physical) in model.writable().difference(&writable) {
+            assert!(out.heirs.contains(heir) || !needed.contains(physical), "{change:?}");
+        }
+        // The cleanup alternately falls behind and keeps up.
+        for _ in 0..random.u32(..2 + step / 100 % 3 * 3) {
+            state.clean_up(1, &mut out);
+        }
+        let freed = BTreeSet::from_iter(out.freed.iter().copied());
+        assert!(freed.len() == out.freed.len() && freed.is_disjoint(&model.needed()));
+        assert!(state.splits >= replayed.splits);
+        model.compare_maps(&state);
+        if !state.is_freeing() {
+            completions += 1;
+            model.compare(&state);
+            assert_eq!(state.splits, replayed.splits);
+        }
+        if step % 7 == 0 {
+            let restored = through_a_checkpoint(&state);
+            model.compare_maps(&restored);
+            model.compare(&restored);
+            for (index, replica) in restored.replicas().filter(|(_, it)| it.was_reverted()) {
+                assert_eq!(replica.repeated(), model.repeated(index));
+            }
+        }
+    }
+    assert!(overlaps > 5000 && completions > 5000, "{overlaps}, {completions}");
 }

@@ -34,11 +34,6 @@ impl<'s> Versions<'s> {
         if members.len() == 1 { self.family.occupied() } else { members[&self.index].mapped }.into()
     }
 
-    /// See [`super::runs::Runs::repeated`]. The head follows the `snapshots`.
-    pub(super) fn repeated(self, snapshots: impl Iterator<Item = Version>) -> u64 {
-        self.family.runs().repeated(&Vec::from_iter(snapshots.chain([self.head])))
-    }
-
     pub(crate) fn counts(self, version: Option<Version>) -> Counts {
         self.family.counts(self.or_head(version))
     }

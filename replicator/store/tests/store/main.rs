@@ -5,6 +5,7 @@
 mod amplification;
 mod cache;
 mod catalog;
+mod cleanup;
 mod clones;
 mod cost;
 mod damage;

@@ -46,8 +46,10 @@ impl Areas {
         let (layout, records) =
             (*state.layout(), std::mem::take(&mut self.records[area.0 as usize]));
         let body = self.bodies[area.0 as usize].take().filter(|body| {
-            let most = body.image_len + (body.image_len / 2).max(MIN_RECORDS);
-            body.len + records.len() as u64 <= most.min(layout.max_body())
+            let len = body.len + records.len() as u64;
+            let is_image_due = len > body.image_len + (body.image_len / 2).max(MIN_RECORDS);
+            // An image would have to finish the sweep in one step.
+            len <= layout.max_body() && (!is_image_due || state.is_sweeping())
         });
         let (encoder, image) = match body {
             Some(body) => (Encoder::appending(body, records), None),

@@ -26,7 +26,7 @@ use super::io::{InFlight, Io};
 use super::sync::Syncs;
 use crate::api::{Output, PoolStats};
 use crate::error::StoreError;
-use crate::format::layout::{Layout, Lsn, PhysicalExtent, ReplicaIndex};
+use crate::format::layout::{Layout, Lsn, ReplicaIndex};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
 use crate::format::superblock::{Shutdown, Superblock};
@@ -39,6 +39,8 @@ pub(crate) struct Journal {
     unused_index: ReplicaIndex,
     dependencies: BTreeMap<ReplicaIndex, Dependencies>,
     log: Log,
+    /// The newest record that removed a version.
+    last_removal: RecordSeq,
     /// The log position that the running sync will make durable.
     syncing: (RecordSeq, Lsn),
     log_blocks: u64,
@@ -58,6 +60,7 @@ impl Journal {
                 .map(|(index, _)| (index, Dependencies::default()))
                 .collect(),
             log: Log::new(superblock.layout, superblock.area, superblock.generation, first),
+            last_removal: RecordSeq::NONE,
             syncing: Default::default(),
             log_blocks: 0,
             waits: Waits::default(),
@@ -129,19 +132,21 @@ impl Journal {
         record <= self.log.durable()
     }
 
-    /// Applies a change in memory and queues its record. Returns the record and the extents that it
-    /// frees.
+    /// Applies a change in memory and queues its record. Returns the record and what it releases.
     pub(super) fn commit(
         &mut self,
         index: ReplicaIndex,
         change: &Change,
-    ) -> (RecordSeq, Vec<PhysicalExtent>) {
+    ) -> (RecordSeq, Released) {
         let mut released = Released::default();
-        let applied = self.state.apply(index, change, &mut released);
+        let applied = self.state.apply_without_cleanup(index, change, &mut released);
         // Recovery would refuse a log with this record, so panic before appending it.
         assert_eq!(applied, Ok(()), "{index:?} {change:?}");
         let record = self.log.append(index, change);
         self.areas.note(index, change);
+        if change.removes_version() {
+            self.last_removal = record;
+        }
         match *change {
             Change::Create { replica, .. } => {
                 self.by_id.insert(replica, index);
@@ -154,10 +159,17 @@ impl Journal {
             }
             _ => self.dependencies.entry(index).or_default().note(change, record),
         }
-        for heir in released.heirs.into_iter().filter(|_| !planted(Bug::OverwriteBeforeUnshared)) {
+        for &heir in released.heirs.iter().filter(|_| !planted(Bug::OverwriteBeforeUnshared)) {
             self.dependencies.entry(heir).or_default().inherit(record);
         }
-        (record, released.freed)
+        (record, released)
+    }
+
+    /// See [`PoolState::clean_up`]. Returns what it releases, and the record on which that depends.
+    pub(super) fn clean_up(&mut self, work: usize) -> (RecordSeq, Released) {
+        let mut released = Released::default();
+        self.state.clean_up(work, &mut released);
+        (self.last_removal, released)
     }
 
     /// See [`Dependencies::take_inherited`].

@@ -52,7 +52,7 @@ pub(crate) struct Claim {
 pub(crate) enum Grant {
     /// The request may take the extents now.
     Now,
-    /// The request waits for extents to be zeroed.
+    /// The request waits for extents to be freed or zeroed.
     Queued,
     /// The pool has no space for the request.
     Refused,
@@ -65,6 +65,10 @@ pub(crate) struct Space {
     reserve: Reserve,
     /// Requests that wait for ready extents.
     queue: VecDeque<(Key, Demand)>,
+    /// Requests that would be refused, if the cleanup after a removal were not still freeing extents.
+    postponed: Vec<Key>,
+    /// Postponed requests that are about to claim again.
+    retries: VecDeque<Key>,
     /// Extents whose unmapping is durable, and which are about to be freed.
     unmapped: VecDeque<PhysicalExtent>,
     full_reported: bool,
@@ -79,6 +83,8 @@ impl Space {
             alloc: Alloc::new(state.layout(), preallocated, |physical| state.is_used(physical)),
             reserve: Reserve::default(),
             queue: VecDeque::new(),
+            postponed: Vec::new(),
+            retries: VecDeque::new(),
             unmapped: VecDeque::new(),
             full_reported: false,
             backing_full: false,
@@ -105,6 +111,10 @@ impl Space {
         let position = self.queue.iter().position(|(other, _)| queued && *other == op);
         if !self.reserve.admits(state, replica, (extents.total(), self.alloc.free()), now) {
             position.map(|position| self.queue.remove(position));
+            if state.is_freeing() {
+                self.postponed.push(op);
+                return Grant::Queued;
+            }
             if !std::mem::replace(&mut self.full_reported, true) {
                 out.push(Output::Event(Event::PoolFull));
             }
@@ -141,6 +151,11 @@ impl Space {
     /// logical extent meanwhile.
     #[inline]
     pub(super) fn next_served(&mut self, waits: impl Fn(Key) -> bool) -> Option<Key> {
+        while let Some(key) = self.retries.pop_front() {
+            if waits(key) {
+                return Some(key);
+            }
+        }
         loop {
             let (key, extents) = *self.queue.front()?;
             let waits = waits(key);
@@ -164,20 +179,25 @@ impl Space {
         self.alloc.take()
     }
 
-    /// Immediately frees an extent that no record refers to.
-    pub(super) fn put_back(&mut self, physical: PhysicalExtent) {
-        self.alloc.releasing_more(1);
-        self.alloc.release(physical);
+    /// Lets the postponed requests claim again.
+    pub(super) fn retry_postponed(&mut self) {
+        self.retries.extend(self.postponed.drain(..));
     }
 
     /// A record has unmapped `count` extents, but is not durable yet.
     pub(super) fn unmapping(&mut self, count: usize) {
         self.alloc.releasing_more(count);
+        self.retry_postponed();
     }
 
     /// The record that unmapped these extents is durable.
     pub(super) fn unmapped(&mut self, extents: Vec<PhysicalExtent>) {
         self.unmapped.extend(extents);
+    }
+
+    /// Whether [`Self::reclaim`] has extents to free.
+    pub(super) fn is_reclaiming(&self) -> bool {
+        !self.unmapped.is_empty()
     }
 
     /// Whether requests are queued while extents wait for a durable record to be freed.

@@ -426,6 +426,7 @@ impl Parts {
             Purpose::Job(Job::Scan(id) | Job::Repair(id)) => check::answered(self, id, answer),
             Purpose::Unverified => check::listed(self, answer),
             Purpose::Snapshot { ticket } => snapshot::answered(self, ticket, answer),
+            Purpose::PrepareSnapshot { ticket } => snapshot::prepared(self, ticket, &answer),
             Purpose::Stop(step) => stop::answered(self, step, answer),
         }
     }

@@ -109,6 +109,7 @@ impl Link {
                 return free(if ordered { Class::Barrier } else { Class::Immediate }, Kind::Flush);
             }
             Request::SyncPoint { .. }
+            | Request::PrepareSnapshot
             | Request::MarkIntent { .. }
             | Request::Changed { .. }
             | Request::Allocated { .. }

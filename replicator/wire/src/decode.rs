@@ -358,7 +358,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::REPAIR_CHECKSUM => {
+        kind::SEAL..=kind::REPAIR_CHECKSUM | kind::PREPARE_SNAPSHOT => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -421,6 +421,7 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
             payload.as_slice()[at]
         }))),
         kind::PING => Request::Ping,
+        kind::PREPARE_SNAPSHOT => Request::PrepareSnapshot,
         kind::CLOSE_ERA => Request::CloseEra { era },
         kind::INTENTS => Request::Intents {
             above: EraStamp { epoch: Epoch(fields.a), era },

@@ -78,6 +78,7 @@ pub(crate) mod kind {
     pub const MARK_LOST: u8 = 27;
     pub const UNVERIFIED: u8 = 28;
     pub const REPAIR_CHECKSUM: u8 = 29;
+    pub const PREPARE_SNAPSHOT: u8 = 40;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -300,6 +301,7 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         Request::MarkIsr(mark) => {
             (Fields { kind: kind::MARK_ISR, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
+        Request::PrepareSnapshot => (Fields { kind: kind::PREPARE_SNAPSHOT, ..none }, None),
         Request::Ping => (Fields { kind: kind::PING, ..none }, None),
         Request::CloseEra { era } => (Fields { kind: kind::CLOSE_ERA, era: era.0, ..none }, None),
         Request::Intents { above, first } => (

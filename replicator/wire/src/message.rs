@@ -191,6 +191,9 @@ pub enum Request {
         /// The region index to start at.
         first: u32,
     },
+    /// Is answered when so few checksums are left to write back that a snapshot would be quick. Until then,
+    /// and until the snapshot or for 5 s after the request, the replica slows down scattered writes.
+    PrepareSnapshot,
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {
         /// All acknowledged writes are flushed and the last era is closed on all ISR members, so
@@ -213,7 +216,8 @@ pub struct SealInfo {
     pub clean: bool,
     /// [`IsrMark::write_back`] of the replica's mark.
     pub write_back: bool,
-    /// Whether the replica supports [`Request::Check`], which those of 0.3.0 do not.
+    /// Whether the replica supports [`Request::Check`] and [`Request::PrepareSnapshot`], which those of
+    /// 0.3.0 do not.
     pub checks: bool,
     /// Whether [`Request::Unverified`] would list any region.
     pub unverified: bool,

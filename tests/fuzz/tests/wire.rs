@@ -48,6 +48,7 @@ fn frames() -> Vec<Frame> {
         Request::RepairChecksum { snapshot: None, offset: 8192, crc: 7 },
         Request::MarkLost { offset: 8192, era: Era(3) },
         Request::Unverified { first: 7 },
+        Request::PrepareSnapshot,
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },

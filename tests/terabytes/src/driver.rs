@@ -7,7 +7,10 @@ use anyhow::{Result, bail};
 use kit::ids::{CLUSTER, POOL, boot, hello, incarnation, replica, volume};
 use nix::time::ClockId;
 use peak_alloc::PeakAlloc;
-use store::{Admin, Input, IoResult, OpenOptions, Output, PoolDisk as _, SessionId, Store};
+use store::{
+    Admin, DEFAULT_EXTENT_SIZE as EXTENT, Input, IoResult, OpenOptions, Output, PoolDisk as _,
+    SessionId, Store,
+};
 use types::{BLOCK, Buf, BufMut, Era, Instant, LEASE, crc32c};
 use wire::{Reply, Request, Role};
 
@@ -33,6 +36,8 @@ pub struct Driver<'a> {
     pub longest: Option<LongestStep>,
     /// The payload of all writes.
     zeros: Buf,
+    /// The CRCs of one and of two blocks of it.
+    crcs: [u32; 2],
     now: Instant,
     unanswered: usize,
     /// The store has asked for another step at once.
@@ -50,7 +55,17 @@ impl<'a> Driver<'a> {
             checksum_cache,
         };
         let (store, zeros) = (store::open(disk, &options)?, Buf::zeroed(2 * BLOCK as usize));
-        let mut this = Self { disk, store, longest: None, zeros, now: Instant(0), unanswered: 0, tick_due: false };
+        let crcs = [1, 2].map(|blocks| crc32c(&zeros.as_slice()[..blocks * BLOCK as usize]));
+        let mut this = Self {
+            disk,
+            store,
+            longest: None,
+            zeros,
+            crcs,
+            now: Instant(0),
+            unanswered: 0,
+            tick_due: false,
+        };
         this.run([Input::Tick])?;
         this.now = this.now.after(LEASE);
         Ok(this)
@@ -91,12 +106,29 @@ impl<'a> Driver<'a> {
 
     /// Writes one or two `blocks` at each of the `offsets` of volume `n`, all at once.
     pub fn write(&mut self, n: u8, offsets: &[u64], blocks: u64, era: Era) -> Result<()> {
+        let requests = offsets.iter().map(|&offset| self.write_request(offset, blocks, era));
+        self.send(n, requests.collect::<Vec<_>>())
+    }
+
+    pub(crate) fn write_request(&self, offset: u64, blocks: u64, era: Era) -> Request {
         let data = self.zeros.slice(0..(blocks * BLOCK) as usize);
-        let crc = crc32c(data.as_slice());
-        self.send(
-            n,
-            offsets.iter().map(|&offset| Request::Write { offset, data: data.clone(), crc, era }),
-        )
+        let crc = self.crcs[blocks as usize - 1];
+        Request::Write { offset, data, crc, era }
+    }
+
+    /// Allocates all extents of volume `n`, whose `size` is a multiple of 1 GiB.
+    pub fn fill(&mut self, n: u8, size: u64, era: Era) -> Result<()> {
+        const WINDOW: u64 = 1 << 30;
+        for start in (0..size).step_by(WINDOW as usize) {
+            // Each write begins two extents.
+            let offsets: Vec<u64> =
+                (start + EXTENT - BLOCK..start + WINDOW).step_by(2 * EXTENT as usize).collect();
+            for batch in offsets.chunks(64) {
+                self.write(n, batch, 2, era)?;
+            }
+            self.send(n, [Request::SyncPoint { number: 1 }])?;
+        }
+        Ok(())
     }
 
     /// Ends an era of volume `n` as its engine would.
@@ -107,8 +139,6 @@ impl<'a> Driver<'a> {
     fn run(&mut self, inputs: impl IntoIterator<Item = Input>) -> Result<()> {
         let (mut inputs, mut out) = (VecDeque::from_iter(inputs), Vec::new());
         while let Some(input) = inputs.pop_front() {
-            self.unanswered +=
-                usize::from(matches!(input, Input::Request { .. } | Input::Admin { .. }));
             self.step(input, &mut out)?;
             for output in out.drain(..) {
                 inputs.extend(self.perform(output)?);
@@ -123,7 +153,13 @@ impl<'a> Driver<'a> {
         }
     }
 
-    fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<()> {
+    pub(crate) fn pass(&mut self, time: Duration) {
+        self.now = self.now.after(time);
+    }
+
+    pub(crate) fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<()> {
+        self.unanswered +=
+            usize::from(matches!(input, Input::Request { .. } | Input::Admin { .. }));
         let clock = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from);
         let free = self.longest.map_or(0, |_| self.store.stats().free);
         let began = self.longest.map(|_| clock()).transpose()?;
@@ -140,7 +176,7 @@ impl<'a> Driver<'a> {
         Ok(())
     }
 
-    fn perform(&mut self, output: Output) -> Result<Option<Input>> {
+    pub(crate) fn perform(&mut self, output: Output) -> Result<Option<Input>> {
         let is_payload =
             |data: &Buf| self.zeros.as_slice().as_ptr_range().contains(&data.as_slice().as_ptr());
         let (id, result) = match output {

@@ -4,6 +4,7 @@
 //! The tests assert the counts on smaller pools, and the program prints them for `make bench`.
 #![forbid(unsafe_code)]
 
+pub mod busy;
 pub mod disk;
 pub mod driver;
 pub mod measure;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Result;
 use clap::Parser;
 use terabytes::disk::Disk;
-use terabytes::{measure, pauses};
+use terabytes::{busy, measure, pauses};
 
 use crate::daemon::Daemon;
 
@@ -27,10 +27,13 @@ struct Arguments {
     /// Instead, measure the longest pause of operations on one volume that fills the pool.
     #[arg(long)]
     pauses: bool,
+    /// Instead, measure a snapshot of a volume of half the pool's size that gets random writes.
+    #[arg(long, conflicts_with = "pauses")]
+    busy: bool,
 }
 
 fn main() -> Result<()> {
-    let Arguments { gib, dir, pauses } = Arguments::parse();
+    let Arguments { gib, dir, pauses, busy } = Arguments::parse();
     let (dir, size) = (tempfile::tempdir_in(dir)?, gib << 30);
     let (programs, addresses) = (std::env::current_exe()?.with_file_name(""), daemon::addresses()?);
     let mut disk = Disk::new(File::create_new(dir.path().join("pool"))?, size)?;
@@ -43,6 +46,17 @@ fn main() -> Result<()> {
     println!("| a pool of {gib} GiB | measured | goal at 4 TiB |\n|---|---|---|");
 
     let empty = measure::empty(&mut disk)?;
+    if busy {
+        let seconds = |operations| format!("{:.2} s", operations as f64 / busy::IOPS as f64);
+        let all = busy::measure(&mut disk, (gib / 2) << 30)?;
+        for (how, phases) in ["with", "without"].into_iter().zip(all) {
+            row(&format!("{how} catching up: preparation"), seconds(phases.preparation), "");
+            let rate = phases.writes * busy::IOPS / phases.preparation;
+            row("writes per second meanwhile", rate.to_string(), "");
+            row("writes are held for", seconds(phases.pause), "2 s");
+        }
+        return Ok(());
+    }
     if pauses {
         for (what, longest) in pauses::measure(&mut disk)? {
             row(what, ms(longest.processor_time), "20 ms");

@@ -2,17 +2,15 @@
 
 use anyhow::{Result, ensure};
 use kit::ids::{incarnation, replica, volume};
-use store::{Admin, DEFAULT_CHECKSUM_CACHE, DEFAULT_EXTENT_SIZE as EXTENT};
-use types::{BLOCK, Era, SnapshotId};
+use store::{Admin, DEFAULT_CHECKSUM_CACHE};
+use types::{Era, REGION, SnapshotId};
 use wire::Request;
 
 use crate::disk::Disk;
 use crate::driver::{Driver, LongestStep};
 
-/// The bytes that are written or discarded between two sync points.
+/// The bytes that one request discards.
 const WINDOW: u64 = 1 << 30;
-/// Writes in flight.
-const DEPTH: usize = 64;
 
 /// The operations, in the order in which they were measured.
 pub type Pauses = Vec<(&'static str, LongestStep)>;
@@ -23,15 +21,7 @@ pub fn measure(disk: &mut Disk) -> Result<Pauses> {
     let empty = driver.store.stats();
     let size = (empty.free - empty.reserve) / WINDOW * WINDOW;
     driver.attach(1, size)?;
-    for start in (0..size).step_by(WINDOW as usize) {
-        // Each write begins two extents.
-        let offsets: Vec<u64> =
-            (start + EXTENT - BLOCK..start + WINDOW).step_by(2 * EXTENT as usize).collect();
-        for batch in offsets.chunks(DEPTH) {
-            driver.write(1, batch, 2, Era(1))?;
-        }
-        driver.send(1, [Request::SyncPoint { number: 1 }])?;
-    }
+    driver.fill(1, size, Era(1))?;
     let mut pauses = Pauses::new();
     let mut measure = |driver: &mut Driver<'_>, what, action| -> Result<()> {
         let longest = driver.measure(|driver| match action {
@@ -49,6 +39,9 @@ pub fn measure(disk: &mut Disk) -> Result<Pauses> {
     driver.attach(1, size)?;
     let close = Request::CloseEra { era: Era(1) };
     measure(driver, "closing an era after a crash", Action::Send(close))?;
+    let is_carried_over =
+        |region| driver.store.intent(replica(1), region).is_some_and(|at| at.era == Era(2));
+    ensure!((0..(size / REGION) as u32).all(is_carried_over), "a region would count as verified");
     measure(driver, "taking a snapshot", Action::Send(take(1, size)))?;
     measure(driver, "cloning it", Action::Admin(clone(2, 1, size)))?;
 

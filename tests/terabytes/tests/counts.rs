@@ -5,7 +5,7 @@ use kit::ids::{incarnation, volume};
 use store::{Admin, DEFAULT_EXTENT_SIZE as EXTENT, StoreError};
 use terabytes::disk::Disk;
 use terabytes::driver::Driver;
-use terabytes::{measure, pauses};
+use terabytes::{busy, measure, pauses};
 use types::{BLOCK, Era, ReplicaId, SnapshotId};
 use wire::Request;
 
@@ -32,6 +32,7 @@ fn large_pools() {
     extents_that_only_snapshots_use();
     limits_grow_with_the_pool();
     no_step_handles_a_whole_volume();
+    checksums_catch_up_before_a_snapshot();
 }
 
 fn an_empty_pool_of_4_tib() {
@@ -100,4 +101,11 @@ fn no_step_handles_a_whole_volume() {
     for (what, longest) in pauses::measure(&mut formatted(20 * GIB).0).unwrap() {
         assert!(longest.bytes_freed <= 256 * EXTENT, "{what}: {longest:?}");
     }
+}
+
+/// An engine holds writes back for at most 2 s, which is 6,000 operations of this disk.
+fn checksums_catch_up_before_a_snapshot() {
+    let [prepared, unprepared] = busy::measure(&mut formatted(20 * GIB).0, 16 * GIB).unwrap();
+    assert!(unprepared.pause > 5000, "{unprepared:?}");
+    assert!(prepared.pause < 500 && prepared.writes > prepared.preparation / 40, "{prepared:?}");
 }

@@ -127,6 +127,10 @@ pub enum Purpose {
     Snapshot {
         ticket: u64,
     },
+    /// Lets the members' checksum write-back catch up before that attempt.
+    PrepareSnapshot {
+        ticket: u64,
+    },
     Stop(StopStep),
 }
 

@@ -6,7 +6,9 @@
 //!                                         └─── the pause that the application sees ──┘
 //! ```
 //!
-//! Closing the era first leaves little to sync during the pause. If a member is disconnected or
+//! Closing the era first leaves little to sync during the pause. If that is slow, the members may not be
+//! keeping up with the checksums of scattered writes, and are asked to slow those down until they have
+//! caught up (docs/decisions/0100-bounded-steps.md). If a member is disconnected or
 //! refuses, the snapshot is aborted. Raft never records it as ready, so the control plane drops it
 //! from the other members.
 //!
@@ -35,8 +37,14 @@ use wire::{Request, WireError};
 const JOIN_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the other members of a group to start.
 const GROUP_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long to wait for the era to close and for all required members to be healthy.
+/// How long to wait for all required members to be healthy.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The writes of this time leave few enough checksums for the pause. After it, the members must catch up.
+const CATCH_UP_AFTER: Duration = Duration::from_millis(250);
+/// How often the members are asked. They go back to full speed 5 s after the last request.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(2);
+/// How long to wait for healthy members to catch up and close the era.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(35);
 /// How long writes may be held back.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -68,9 +76,36 @@ struct Taking {
     reached: Option<Barrier>,
     /// The last barrier that may be passed.
     open: Option<Barrier>,
+    /// When the members were last asked to catch up.
+    asked_to_catch_up: Option<Instant>,
+    /// Whether the snapshot waits for their answers.
+    is_behind: bool,
 }
 
 impl Taking {
+    /// Asks the members to catch up, and later to stay caught up, if that is due.
+    fn keep_caught_up(&mut self, core: &mut Core) {
+        let now = core.now();
+        let is_due = match self.asked_to_catch_up {
+            Some(asked) => now.since(asked) >= CATCH_UP_INTERVAL,
+            None => now.since(self.since) >= CATCH_UP_AFTER,
+        };
+        if !is_due {
+            return;
+        }
+        let members = core.which(|m| m.is_required_and_healthy() && m.supports_checks());
+        if members.is_empty() {
+            return;
+        }
+        // Once a group knows that this volume is prepared, it must hold its writes without delay.
+        if self.asked_to_catch_up.is_none() && self.reached < Some(Barrier::Prepared) {
+            self.is_behind = true;
+        }
+        self.asked_to_catch_up = Some(now);
+        let purpose = Purpose::PrepareSnapshot { ticket: self.ticket };
+        core.send_to_all(members, purpose, Request::PrepareSnapshot);
+    }
+
     /// Whether `barrier` may be passed. If not, reports it once.
     fn reach(&mut self, core: &mut Core, barrier: Barrier) -> bool {
         if self.open.max(self.reached) < Some(barrier) {
@@ -134,10 +169,19 @@ fn begin(
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
         return cx.emit(report((ticket, revert), result));
     }
-    let (step, since, asked, before) = (Step::Waiting, cx.now(), Vec::new(), EraStamp::default());
-    let open = (!grouped).then_some(Barrier::Held);
-    cx.own().taking =
-        Some(Taking { ticket, snapshot, revert, step, since, asked, before, reached: None, open });
+    cx.own().taking = Some(Taking {
+        ticket,
+        snapshot,
+        revert,
+        step: Step::Waiting,
+        since: cx.now(),
+        asked: Vec::new(),
+        before: EraStamp::default(),
+        reached: None,
+        open: (!grouped).then_some(Barrier::Held),
+        asked_to_catch_up: None,
+        is_behind: false,
+    });
     advance(cx);
 }
 
@@ -171,15 +215,20 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         }
         Step::ClosingEra
             if !core.is_closing_era()
+                && !taking.is_behind
                 && core.proposal().is_none()
                 && required == core.which(Member::is_required_and_healthy)
                 && taking.reach(core, Barrier::Prepared) =>
         {
             hold(cx);
         }
-        Step::ClosingEra if waited > READY_TIMEOUT => {
+        Step::ClosingEra if waited > READY_TIMEOUT && !are_members_working(core) => {
             abort(cx, "not every in-sync replica could be reached in time");
         }
+        Step::ClosingEra if waited > CATCH_UP_TIMEOUT => {
+            abort(cx, "the replicas are still writing the checksums of recent writes; retry");
+        }
+        Step::ClosingEra => taking.keep_caught_up(core),
         Step::Draining | Step::Snapshotting if waited > HOLD_TIMEOUT => {
             abort(
                 cx,
@@ -209,6 +258,11 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
 /// joining, no era can be closed, and its `Grow` would make Raft refuse the snapshot.
 fn is_nearly_synced(member: &Member) -> bool {
     matches!(member.state, MemberState::Syncing(Lacks::LatestWrites) | MemberState::Joining(_))
+}
+
+fn are_members_working(core: &Core) -> bool {
+    let is_working = |member: &Member| member.is_required_and_healthy() && !member.is_stalled();
+    core.proposal().is_none() && core.which(Member::is_required) == core.which(is_working)
 }
 
 fn is_outrun(member: &Member) -> bool {
@@ -241,6 +295,15 @@ fn is_writing(core: &Core) -> bool {
         matches!(req.purpose(), Purpose::Job(_)) && req.waiting().common(required).is_empty()
     };
     core.in_flight().any(|(_, f)| f.is_launched() && f.request().is_change() && !aside(f))
+}
+
+/// Handles a member's answer to the request to catch up. After a failure, the snapshot goes ahead too.
+pub fn prepared(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: &Answer) {
+    if answer.last
+        && let Some(taking) = cx.own().taking.as_mut().filter(|taking| taking.ticket == ticket)
+    {
+        taking.is_behind = false;
+    }
 }
 
 /// Handles a member's answer to the snapshot with this ticket. A member that refuses stays in sync.

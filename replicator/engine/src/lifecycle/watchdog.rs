@@ -76,8 +76,11 @@ impl Watchdog {
 
     /// The required members that `req` should stop waiting for.
     fn at_fault(&self, core: &Core, req: &InFlightRequest) -> Mask {
-        // The link has its own timeouts for the first two, and no I/O depends on the third.
-        if matches!(req.purpose(), Purpose::Seal | Purpose::Ping | Purpose::EraClose) {
+        // The link has its own timeouts for the first two, and no I/O depends on the others.
+        if matches!(
+            req.purpose(),
+            Purpose::Seal | Purpose::Ping | Purpose::EraClose | Purpose::PrepareSnapshot { .. }
+        ) {
             return Mask::default();
         }
         // A member that is merely slow is dropped if the volume would fail otherwise. The last fifth

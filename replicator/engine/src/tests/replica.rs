@@ -416,6 +416,10 @@ impl Replica {
                 self.mark = self.mark.max(*mark);
                 Reply::Done
             }
+            Request::PrepareSnapshot => {
+                assert!(!self.is_old, "0.3.0 would close the connection");
+                Reply::Done
+            }
             Request::Ping | Request::Seal => Reply::Done,
         }
     }

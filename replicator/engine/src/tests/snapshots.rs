@@ -5,6 +5,7 @@ use super::replica::{LOST, SnapshotData};
 use super::world::{RaftMode, SIZE, World, index_of, replica_id};
 use crate::{Input, SnapshotError, SnapshotTaken};
 use types::{BLOCK, BlockOp, REGION, SnapshotId};
+use wire::Request;
 
 pub(super) fn id(n: u64) -> SnapshotId {
     SnapshotId::from_bytes(u128::from(n).to_be_bytes())
@@ -93,6 +94,42 @@ fn snapshot_under_load_is_identical_on_all_members() {
     assert!(taken.iter().all(|taken| taken.replicas.len() == 2));
     assert_eq!(world.committed.len(), taken.len());
     assert!(world.pending.is_empty(), "held writes were released");
+}
+
+#[test]
+fn after_a_slow_close_the_snapshot_waits_until_the_members_have_caught_up() {
+    let (mut world, slot) = World::active(2);
+    world.replicas[1].extra = |request| match request {
+        Request::CloseEra { .. } => ms(1000),
+        Request::PrepareSnapshot => ms(20_000),
+        _ => ms(0),
+    };
+    world.write(slot, 0, 1, false);
+    world.run(ms(20));
+    world.snapshot(slot);
+    for _ in 0..200 {
+        let write = world.write(slot, 8, 1, false);
+        world.run(ms(100));
+        assert_eq!(world.result(write), Some(Ok(())));
+    }
+    assert_eq!(world.slots[slot].snapshots, []);
+    world.run(ms(1000));
+    assert!(matches!(world.slots[slot].snapshots[..], [Ok(_)]));
+}
+
+#[test]
+fn members_of_the_previous_release_are_not_asked_to_catch_up() {
+    let mut world = World::new(1, 2, &[0, 1]);
+    world.replicas[1].is_old = true;
+    world.replicas[1].extra =
+        |request| if matches!(request, Request::CloseEra { .. }) { ms(1000) } else { ms(0) };
+    let slot = world.attach(0, &[]);
+    world.run(ms(5000));
+    world.write(slot, 0, 1, false);
+    world.run(ms(20));
+    world.snapshot(slot);
+    world.run(ms(2000));
+    assert!(matches!(world.slots[slot].snapshots[..], [Ok(_)]));
 }
 
 #[test]

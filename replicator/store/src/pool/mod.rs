@@ -11,6 +11,7 @@
 //! a length, in bytes.
 
 mod catalog;
+mod catch_up;
 mod checksums;
 mod cleanup;
 mod completion;
@@ -20,6 +21,7 @@ mod growth;
 mod holes;
 mod io;
 mod journal;
+mod pacing;
 mod reads;
 mod redirected;
 mod space;
@@ -188,9 +190,11 @@ impl Pool {
             }
             Change::Delete => {
                 self.checksums.remove_replica(index);
+                self.writeback.end_catch_up(index);
                 self.syncs.remove_replica(index);
                 self.unverified.remove_replica(index);
             }
+            Change::Snapshot { .. } => self.writeback.end_catch_up(index),
             Change::SnapshotsOnly => self.unverified.remove_replica(index),
             _ => {}
         }
@@ -322,11 +326,6 @@ impl Pool {
     /// All blocks of this region have a trusted checksum again, or are known to be damaged.
     pub(crate) fn set_verified(&mut self, index: ReplicaIndex, region: Region) {
         self.unverified.remove(index, region);
-    }
-
-    /// See [`Writeback::poll_memory`].
-    pub(crate) fn poll_memory(&mut self, op: Key) -> bool {
-        self.writeback.poll_memory(&self.checksums, op)
     }
 }
 
@@ -573,7 +572,7 @@ impl Pool {
         self.ios.read(Io::Probe { op }, (0, BLOCK))
     }
 
-    /// Makes freed and added extents available, and releases memory.
+    /// Makes freed and added extents available, releases memory, and ends waits for a catch-up.
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
         if self.state().needs_cleanup() {
@@ -582,6 +581,7 @@ impl Pool {
         self.space.reclaim(self.now, out);
         self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
         self.checksums.evict();
+        self.writeback.update_catch_ups(&self.checksums, self.now);
     }
 
     /// See [`Space::next_served`].

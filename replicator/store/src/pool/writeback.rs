@@ -10,8 +10,9 @@
 
 use std::collections::VecDeque;
 
-use types::Buf;
+use types::{Buf, Instant};
 
+use super::catch_up::CatchUps;
 use super::checksums::{ChecksumTable, Owner, Scope};
 use super::io::{InFlight, Io};
 use super::journal::Waiter;
@@ -28,6 +29,8 @@ const PAGE_IOS: usize = 32;
 pub(super) enum Job {
     /// A request needs the data and the checksums of its replica to be durable.
     Barrier(Key),
+    /// A replica is [catching up](super::catch_up) before a snapshot.
+    CatchUp(ReplicaIndex),
     /// A round of merges needs the same for the holes that it has filled.
     Merges,
     /// The changes take too much memory.
@@ -65,6 +68,51 @@ pub(super) struct Writeback {
     /// Writes that wait for memory.
     throttled: Vec<Key>,
     woken: VecDeque<Key>,
+    catch_ups: CatchUps,
+}
+
+/// See [`super::catch_up`].
+impl Writeback {
+    pub(super) fn begin_catch_up(&mut self, index: ReplicaIndex, request: Key, now: Instant) {
+        self.catch_ups.begin(index, request, now);
+    }
+
+    pub(super) fn end_catch_up(&mut self, index: ReplicaIndex) {
+        self.catch_ups.end(index);
+    }
+
+    pub(super) fn is_catching_up(&self, index: ReplicaIndex) -> bool {
+        self.catch_ups.contains(index)
+    }
+
+    /// The pages of the running batch whose last write has not been issued.
+    fn unfinished(&self) -> usize {
+        self.pages.len() + self.loading.len() + self.behind.len()
+    }
+
+    /// See [`CatchUps::poll`].
+    pub(super) fn poll_catch_up(
+        &mut self,
+        checksums: &ChecksumTable,
+        index: ReplicaIndex,
+        write: Key,
+        pages: usize,
+    ) -> bool {
+        let backlog = checksums.modified_pages(index) + self.unfinished();
+        self.catch_ups.poll(index, write, pages, backlog)
+    }
+
+    /// See [`CatchUps::update`].
+    #[inline]
+    pub(super) fn update_catch_ups(&mut self, checksums: &ChecksumTable, now: Instant) {
+        let unfinished = self.unfinished();
+        self.catch_ups.update(now, |index| checksums.modified_pages(index) + unfinished);
+    }
+
+    #[inline]
+    pub(super) fn next_caught_up(&mut self) -> Option<Key> {
+        self.catch_ups.next_woken()
+    }
 }
 
 impl Writeback {
@@ -87,6 +135,7 @@ impl Writeback {
 
     pub(super) fn page_written(&mut self, page: u32, checksums: &mut ChecksumTable) {
         self.writes -= 1;
+        self.catch_ups.page_written();
         if matches!(self.stage, Stage::Done) {
             checksums.unpin(page);
         }
@@ -143,6 +192,11 @@ impl Writeback {
         if checksums.has_new_damage() && self.jobs.iter().all(|(job, _)| *job != Job::Damage) {
             self.enqueue(Job::Damage);
         }
+        for index in self.catch_ups.behind(|index| checksums.modified_pages(index)) {
+            if self.jobs.iter().all(|(job, _)| *job != Job::CatchUp(index)) {
+                self.jobs.push_back((Job::CatchUp(index), 0));
+            }
+        }
         loop {
             let (job, from) = self.jobs.pop_front()?;
             let (scope, waiter, needs_sync) = match job {
@@ -154,6 +208,7 @@ impl Writeback {
                         syncs.is_needed(index),
                     )
                 }
+                Job::CatchUp(index) => (Scope::Of(Owner::Replica(index)), None, false),
                 Job::Merges => (Scope::Of(Owner::Merges), Some(Waiter::Merges), true),
                 Job::Memory => (Scope::Changed, None, false),
                 Job::Damage => (Scope::Of(Owner::Damage), None, false),
@@ -162,6 +217,9 @@ impl Writeback {
             let (pages, next) = checksums.begin_batch(scope, from);
             match job {
                 Job::Barrier(key) if pages.is_empty() && !needs_sync => return Some(key),
+                Job::CatchUp(_) if pages.is_empty() => continue,
+                // It is queued again for as long as the replica is behind.
+                Job::CatchUp(_) => {}
                 Job::Memory if pages.is_empty() => {
                     self.jobs.extend((from > 0).then_some((job, 0)));
                     continue;

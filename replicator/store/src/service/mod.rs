@@ -189,6 +189,9 @@ impl Service {
             Request::CloseEra { era } => {
                 barrier::close_era(pool, sessions, caller, stamp(era), out)
             }
+            Request::PrepareSnapshot => {
+                pool.begin_catch_up(caller.replica, sessions.begin(caller, OpKind::Record))
+            }
             Request::Snapshot { snapshot, size } => {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
             }
@@ -304,6 +307,9 @@ impl Service {
     /// Does the background work that follows every input.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
+        while let Some(key) = pool.next_caught_up() {
+            self.advance(pool, key, out);
+        }
         self.merges.end_round(pool, out);
         while let Some(key) = self.merges.next_woken() {
             self.advance(pool, key, out);

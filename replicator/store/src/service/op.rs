@@ -27,7 +27,8 @@ pub(super) enum OpKind {
         len: u64,
         stamp: EraStamp,
     },
-    /// An ISR mark or a revert whose record is not durable yet.
+    /// An ISR mark or a revert whose record is not durable yet, or the preparation of a snapshot. It is
+    /// answered when it is woken.
     Record,
     Read {
         offset: u64,

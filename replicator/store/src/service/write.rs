@@ -135,7 +135,7 @@ pub(super) fn prepare_extents(
     parts: &[(u64, u64)],
     out: &mut Vec<Output>,
 ) -> bool {
-    if !pool.poll_memory(key)
+    if !pool.poll_writeback(index, parts, key)
         || !sessions.poll_handover(pool, index, key)
         || !sessions.poll_repairs(index, parts, key)
     {

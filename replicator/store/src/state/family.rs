@@ -19,7 +19,9 @@ use super::by_extent::ByExtent;
 use super::runs::Runs;
 use super::sweep::Sweep;
 use crate::format::checkpoint::{Counts, Holes};
-use crate::format::layout::{FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version};
+use crate::format::layout::{
+    FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version,
+};
 use crate::format::redirect::{Bitmap, Fingerprint};
 
 /// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
@@ -203,7 +205,8 @@ impl Family {
     /// Whether a mapped extent is also read through another version, and so must not be written.
     pub(super) fn is_shared(&self, logical: LogicalExtent, physical: PhysicalExtent) -> bool {
         self.runs.versions() > 1
-            && (self.users(logical, physical)[1].is_some() || self.is_needed_base(logical, physical))
+            && (self.users(logical, physical)[1].is_some()
+                || self.is_needed_base(logical, physical))
             && !planted(Bug::OverwriteSnapshot)
     }
 
@@ -257,7 +260,12 @@ impl Family {
     }
 
     /// Updates the count of replica `index`, a version of which has stopped mapping an extent.
-    fn left_member(&mut self, index: ReplicaIndex, logical: LogicalExtent, physical: PhysicalExtent) {
+    fn left_member(
+        &mut self,
+        index: ReplicaIndex,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+    ) {
         if self.members.contains_key(&index)
             && !self.runs.users(logical, physical).any(|user| self.owner(user) == index)
         {
@@ -266,7 +274,12 @@ impl Family {
     }
 
     /// One or more versions have stopped mapping an extent.
-    fn left_version(&mut self, logical: LogicalExtent, physical: PhysicalExtent, out: &mut Released) {
+    fn left_version(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+        out: &mut Released,
+    ) {
         match self.users(logical, physical) {
             [Some(_), Some(_)] => return,
             // The extents of a sole version were all counted when the last other one was removed.
@@ -350,7 +363,8 @@ impl Family {
         logical: LogicalExtent,
         physical: PhysicalExtent,
     ) -> Option<RedirectExtent> {
-        let holes = self.holes(logical, physical).filter(|_| !self.awaits_sweep(logical, physical))?;
+        let holes =
+            self.holes(logical, physical).filter(|_| !self.awaits_sweep(logical, physical))?;
         Some(RedirectExtent::new((logical, physical, holes)))
     }
 

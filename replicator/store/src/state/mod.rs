@@ -438,14 +438,7 @@ impl PoolState {
         let (snapshots, growth, intents) = Default::default();
         self.replicas.insert(
             index,
-            Arc::new(ReplicaState {
-                attrs,
-                family,
-                snapshots,
-                growth,
-                intents,
-                repeated: 0,
-            }),
+            Arc::new(ReplicaState { attrs, family, snapshots, growth, intents, repeated: 0 }),
         );
         self.regions += regions as u64;
         Ok(())
@@ -460,9 +453,8 @@ impl PoolState {
         let missing = Contradiction("no such replica");
         let replica = Arc::make_mut(self.replicas.get_mut(&index).ok_or(missing)?);
         let family = Arc::make_mut(self.families.get_mut(&replica.family).ok_or(missing)?);
-        let totals = |of: &Family| {
-            [of.with_holes(false).len(), of.with_holes(true).len(), of.splits()]
-        };
+        let totals =
+            |of: &Family| [of.with_holes(false).len(), of.with_holes(true).len(), of.splits()];
         let (before, snapshots) = (totals(family), replica.snapshots.len() as u32);
         let result = change(replica, family, &mut self.used);
         let after = if family.members().is_empty() { [0; 3] } else { totals(family) };
@@ -507,11 +499,10 @@ impl PoolState {
             self.sweep(family, work, out);
         } else if self.cleanup.has_deleted() {
             self.cleanup.free_deleted(work, out);
-        }
-        self.used.free(&out.freed[from..]);
-        if !self.is_freeing() {
+        } else {
             self.recount(work);
         }
+        self.used.free(&out.freed[from..]);
     }
 
     fn sweep(&mut self, index: FamilyIndex, work: usize, out: &mut Released) {

@@ -51,7 +51,8 @@ impl Model {
         random: &mut fastrand::Rng,
         state: &PoolState,
     ) -> Option<(ReplicaIndex, Change)> {
-        let (volume, replica, incarnation, stamp) = Default::default();
+        let (volume, replica, incarnation) = Default::default();
+        let stamp = EraStamp { epoch: Epoch(1), era: Era(1) };
         let create = |source| {
             (
                 ReplicaIndex(step),
@@ -127,7 +128,9 @@ impl Model {
                 snapshot.is_some()
                     || map.iter().all(|(at, it)| versions.is_shared(*at) == self.is_shared(*it))
             );
-            assert!(state[index].repeated() >= self.repeated(index) || !state[index].was_reverted());
+            assert!(
+                state[index].repeated() >= self.repeated(index) || !state[index].was_reverted()
+            );
         }
         for (_, family) in state.families() {
             for (logical, physical, _) in family.with_holes(false).iter() {

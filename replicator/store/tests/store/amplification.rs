@@ -2,12 +2,13 @@
 //! prints the figures of docs/performance.md.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use store::{
     Admin, DEFAULT_EXTENT_SIZE as EXTENT, FormatOptions, Input, IoResult, Output, PoolDisk,
     SessionId, Store,
 };
-use types::{BLOCK, Buf, BufMut, Epoch, Era, EraStamp, Instant};
+use types::{BLOCK, Buf, BufMut, Epoch, Era, EraStamp, Instant, SnapshotId};
 use wire::{Reply, Request, Role};
 
 use crate::disk::Rng;
@@ -62,6 +63,7 @@ struct Counted {
     disk: Disk,
     store: Store,
     can_zero: bool,
+    now: Instant,
     era: u32,
     bytes: u64,
     /// Syncs and durable writes.
@@ -73,7 +75,8 @@ impl Counted {
         let mut disk = Disk { size: size + GIB, blocks: BTreeMap::new() };
         store::format(&mut disk, &FormatOptions { extent_size, ..format_options() }).unwrap();
         let store = store::open(&mut disk, &open_options(1)).unwrap();
-        let mut this = Self { disk, store, can_zero, era: 1, bytes: 0, flushes: 0 };
+        let mut this =
+            Self { disk, store, can_zero, now: Instant(0), era: 1, bytes: 0, flushes: 0 };
         let admin = Admin::CreateReplica {
             volume: volume(1),
             replica: replica(1),
@@ -98,7 +101,7 @@ impl Counted {
     fn run(&mut self, input: Input) -> Option<Reply> {
         let (mut inputs, mut out, mut answer) = (VecDeque::from([input]), Vec::new(), None);
         while let Some(input) = inputs.pop_front() {
-            self.store.step(Instant(0), input, &mut out);
+            self.store.step(self.now, input, &mut out);
             for output in out.drain(..) {
                 let (id, done) = match output {
                     Output::Write { id, offset, data, durable } => {
@@ -116,7 +119,8 @@ impl Counted {
                         continue;
                     }
                     Output::Read { id, offset, len } => {
-                        assert_eq!(u64::from(len), 2 * BLOCK, "only checksum pages are read");
+                        let is_merge = self.store.stats().redirect_extents > 0;
+                        assert!(is_merge || u64::from(len) == 2 * BLOCK, "data are read");
                         let mut page = BufMut::zeroed(len as usize);
                         let done = self.disk.read_at(offset, &mut page).map(|()| page.freeze());
                         inputs.push_back(Input::Io { id, result: IoResult::Read(done) });
@@ -263,4 +267,38 @@ fn a_stream_adds_no_flush_to_those_of_commits() {
         volume.ask(Request::Flush);
     }
     assert_eq!(volume.flushes, 50);
+}
+
+/// Between two snapshots, a database changes 1 % of its pages at random.
+#[test]
+fn merges_after_a_snapshot_rewrite_every_extent_that_changed() {
+    const SIZE: u64 = GIB;
+    const PAGE: u64 = 8 << 10;
+    for (extent, expected) in [(EXTENT, 26.0..32.0), (64 << 10, 8.0..11.0)] {
+        let mut volume = Counted::new(SIZE, extent, true);
+        // The disk returns zeros, and merges must not take them for damage.
+        let page = |offset| write(offset, Buf::zeroed(PAGE as usize), 1);
+        for offset in (0..SIZE).step_by(extent as usize) {
+            assert_eq!(volume.ask(page(offset)), Reply::Done);
+        }
+        let snapshot =
+            |n| Request::Snapshot { snapshot: SnapshotId::from_bytes([n; 16]), size: SIZE };
+        assert_eq!(volume.ask(snapshot(1)), Reply::Done);
+
+        volume.bytes = 0;
+        let (mut rng, pages) = (Rng::new(1), SIZE / PAGE / 100);
+        for _ in 0..pages {
+            assert_eq!(volume.ask(page(rng.below(SIZE / PAGE) * PAGE)), Reply::Done);
+            // An hour leaves time for each merge before the next write.
+            volume.now = volume.now.after(Duration::from_secs(3600) / pages as u32);
+            volume.run(Input::Tick);
+        }
+        assert_eq!(volume.ask(snapshot(2)), Reply::Done);
+        let stats = volume.store.stats();
+        assert_eq!(stats.redirect_extents, 0);
+        let bytes = volume.bytes as f64 / (pages * PAGE) as f64;
+        let share = 100 * stats.merged_extents * extent / SIZE;
+        println!("extents of {extent} bytes: {bytes:.1} bytes per byte, {share} % of the volume");
+        assert!(expected.contains(&bytes));
+    }
 }

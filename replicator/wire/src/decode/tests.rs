@@ -247,6 +247,7 @@ fn checks_and_repairs_decode() {
         Request::RepairChecksum { snapshot, offset: 8192, crc: u32::MAX },
         Request::MarkLost { offset: 8192, era: Era(3) },
         Request::Unverified { first: 7 },
+        Request::PrepareSnapshot,
     ];
     let digest = Digest { crc: 5, hash: u64::MAX - 1 };
     let blocks = vec![

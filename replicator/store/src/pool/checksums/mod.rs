@@ -30,7 +30,7 @@ use crate::api::Output;
 use crate::format::checksum_page::{ChecksumPage, UNKNOWN, WRITING, known};
 use crate::format::crcs::BlockCrcs;
 use crate::format::known_damage::{self, KnownDamage};
-use crate::format::layout::{Layout, ReplicaIndex};
+use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::{MarkerSecret, is_lost};
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::state::{PoolState, SparseArray};
@@ -139,6 +139,17 @@ impl ChecksumTable {
     /// Whether further changes have to wait for a write-back.
     pub(super) fn is_full(&self) -> bool {
         self.changed_bytes > self.budget / 2
+    }
+
+    /// The number of pages that the next write-back of a replica has to write.
+    pub(super) fn modified_pages(&self, index: ReplicaIndex) -> usize {
+        self.modified.get(&Owner::Replica(index)).map_or(0, BTreeSet::len)
+    }
+
+    /// Whether the page of an extent is one of them.
+    pub(super) fn is_modified(&self, index: ReplicaIndex, physical: PhysicalExtent) -> bool {
+        let page = physical.0 / self.layout.page_extents;
+        self.modified.get(&Owner::Replica(index)).is_some_and(|pages| pages.contains(&page))
     }
 
     /// The checksum of each block of a span, where it is known. Pages that are not in memory come

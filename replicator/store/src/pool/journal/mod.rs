@@ -133,11 +133,7 @@ impl Journal {
     }
 
     /// Applies a change in memory and queues its record. Returns the record and what it releases.
-    pub(super) fn commit(
-        &mut self,
-        index: ReplicaIndex,
-        change: &Change,
-    ) -> (RecordSeq, Released) {
+    pub(super) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> (RecordSeq, Released) {
         let mut released = Released::default();
         let applied = self.state.apply_without_cleanup(index, change, &mut released);
         // Recovery would refuse a log with this record, so panic before appending it.

@@ -25,6 +25,8 @@ const DURATION: Duration = Duration::from_secs(5);
 #[derive(Debug, Default)]
 struct CatchUp {
     until: Instant,
+    /// When the first request arrived, unless the replica has caught up since.
+    began: Option<Instant>,
     /// In page writes. A write is admitted while this is positive, and may leave a debt.
     credit: i64,
     /// The requests that are answered when the replica has caught up.
@@ -42,8 +44,9 @@ pub(super) struct CatchUps {
 impl CatchUps {
     /// Wakes `request` when the replica has caught up.
     pub(super) fn begin(&mut self, index: ReplicaIndex, request: Key, now: Instant) {
-        let replica = self.replicas.entry(index).or_default();
-        replica.until = now.after(DURATION);
+        let new = || CatchUp { began: Some(now), ..CatchUp::default() };
+        let replica = self.replicas.entry(index).or_insert_with(new);
+        replica.until = replica.until.max(now.after(DURATION));
         replica.requests.push(request);
     }
 
@@ -86,14 +89,17 @@ impl CatchUps {
         }
     }
 
-    /// Wakes the requests that can continue. A replica whose time is up still catches up first, because
-    /// the snapshot is likely to be retried.
+    /// Wakes the requests that can continue. A snapshot that has timed out is likely to be retried, so a
+    /// replica always catches up, and then stays caught up for as long as that took.
     #[inline]
     pub(super) fn update(&mut self, now: Instant, backlog: impl Fn(ReplicaIndex) -> usize) {
         self.replicas.retain(|index, replica| {
             let is_caught_up = backlog(*index) <= CAUGHT_UP;
             if is_caught_up {
                 self.woken.extend(replica.requests.drain(..));
+                if let Some(began) = replica.began.take() {
+                    replica.until = replica.until.max(now.after(now.since(began)));
+                }
             }
             if is_caught_up || replica.credit > 0 {
                 self.woken.extend(replica.writes.drain(..));
@@ -113,5 +119,31 @@ impl CatchUps {
         backlog: impl Fn(ReplicaIndex) -> usize,
     ) -> impl Iterator<Item = ReplicaIndex> {
         self.replicas.keys().copied().filter(move |index| backlog(*index) > CAUGHT_UP)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::slab::Slab;
+
+    const REPLICA: ReplicaIndex = ReplicaIndex(0);
+
+    #[test]
+    fn a_replica_stays_caught_up_for_as_long_as_catching_up_took() {
+        let at = |seconds| Instant(0).after(Duration::from_secs(seconds));
+        for (caught_up, ends) in [(1, 5), (70, 140)] {
+            let mut catch_ups = CatchUps::default();
+            let request = Slab::default().insert(());
+            catch_ups.begin(REPLICA, request, at(0));
+            catch_ups.update(at(caught_up), |_| CAUGHT_UP + 1);
+            assert_eq!(catch_ups.next_woken(), None);
+            catch_ups.update(at(caught_up), |_| CAUGHT_UP);
+            assert_eq!(catch_ups.next_woken(), Some(request));
+            for (now, remains) in [(ends - 1, true), (ends, false)] {
+                catch_ups.update(at(now), |_| 0);
+                assert_eq!(catch_ups.contains(REPLICA), remains);
+            }
+        }
     }
 }

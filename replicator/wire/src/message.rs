@@ -192,7 +192,7 @@ pub enum Request {
         first: u32,
     },
     /// Is answered when so few checksums are left to write back that a snapshot would be quick. Until then,
-    /// and until the snapshot or for 5 s after the request, the replica slows down scattered writes.
+    /// and until the snapshot or for at least 5 s, the replica slows down scattered writes.
     PrepareSnapshot,
     /// The last request of a session. The engine has stopped and releases its lease (R3).
     Close {

@@ -8,9 +8,10 @@
 //!
 //! Closing the era first leaves little to sync during the pause. If that is slow, the members may not be
 //! keeping up with the checksums of scattered writes, and are asked to slow those down until they have
-//! caught up (docs/decisions/0100-bounded-steps.md). If a member is disconnected or
-//! refuses, the snapshot is aborted. Raft never records it as ready, so the control plane drops it
-//! from the other members.
+//! caught up (docs/decisions/0100-bounded-steps.md).
+//!
+//! If a member is disconnected or refuses, the snapshot is aborted. Raft never records it as ready, so
+//! the control plane drops it from the other members.
 //!
 //! A resync target that already receives new writes would miss the snapshot, so its resync returns to
 //! the snapshots, and keeps what it has copied. One that is still receiving older snapshots continues,
@@ -41,7 +42,7 @@ const GROUP_START_TIMEOUT: Duration = Duration::from_secs(30);
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The writes of this time leave few enough checksums for the pause. After it, the members must catch up.
 const CATCH_UP_AFTER: Duration = Duration::from_millis(250);
-/// How often the members are asked. They go back to full speed 5 s after the last request.
+/// How often the members are asked. They stay caught up for at least 5 s after a request.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(2);
 /// How long to wait for healthy members to catch up and close the era.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(35);

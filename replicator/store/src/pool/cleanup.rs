@@ -9,9 +9,6 @@ use super::journal::{RecordSeq, Wake};
 use crate::api::Output;
 use crate::state::Released;
 
-/// The entries of the maps that one step visits. Every input is a step, and the caller may batch hundreds.
-pub(super) const WORK_PER_STEP: usize = 256;
-
 impl Pool {
     /// See [`crate::Store::limit_cleanup`].
     pub(crate) fn limit_cleanup(&mut self, work: usize) {

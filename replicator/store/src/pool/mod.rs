@@ -61,6 +61,10 @@ use crate::format::superblock::Shutdown;
 use crate::slab::Key;
 use crate::state::PoolState;
 
+/// The entries of the maps that one step of the [`cleanup`] visits. Every input is a step, and the caller may
+/// batch hundreds.
+const CLEANUP_WORK: usize = 256;
+
 #[derive(Debug)]
 pub(crate) struct Pool {
     secret: MarkerSecret,
@@ -79,7 +83,7 @@ pub(crate) struct Pool {
     reads: Reads,
     growth: Growth,
     ios: InFlight,
-    /// See [`cleanup::WORK_PER_STEP`].
+    /// See [`CLEANUP_WORK`].
     cleanup_work: usize,
     /// See [`crate::state::Released::wasteful`].
     wasteful: Vec<FamilyExtent>,
@@ -114,7 +118,7 @@ impl Pool {
             syncs,
             catalog,
             ios: InFlight::default(),
-            cleanup_work: cleanup::WORK_PER_STEP,
+            cleanup_work: CLEANUP_WORK,
             wasteful: Vec::new(),
         }
     }

@@ -37,7 +37,7 @@ fn drop_snapshot() -> Admin {
 fn answer(node: &mut Node, admin: Admin) {
     node.step(Input::Admin { op: 1, admin });
     node.complete_all_but(|io| matches!(io.op, DiskOp::Zero { .. }));
-    assert_eq!(node.admin.remove(&1), Some(Ok(())));
+    assert_eq!(node.admin[&1], Ok(()));
 }
 
 fn wants_another_step(node: &Node) -> bool {

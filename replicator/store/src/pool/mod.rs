@@ -11,7 +11,9 @@
 //! a length, in bytes.
 
 mod catalog;
+mod catch_up;
 mod checksums;
+mod cleanup;
 mod completion;
 mod damage;
 mod flush_predictor;
@@ -19,6 +21,7 @@ mod growth;
 mod holes;
 mod io;
 mod journal;
+mod pacing;
 mod reads;
 mod redirected;
 mod space;
@@ -58,6 +61,10 @@ use crate::format::superblock::Shutdown;
 use crate::slab::Key;
 use crate::state::PoolState;
 
+/// The entries of the maps that one step of the [`cleanup`] visits. Every input is a step, and the caller may
+/// batch hundreds.
+const CLEANUP_WORK: usize = 256;
+
 #[derive(Debug)]
 pub(crate) struct Pool {
     secret: MarkerSecret,
@@ -76,6 +83,10 @@ pub(crate) struct Pool {
     reads: Reads,
     growth: Growth,
     ios: InFlight,
+    /// See [`CLEANUP_WORK`].
+    cleanup_work: usize,
+    /// See [`crate::state::Released::wasteful`].
+    wasteful: Vec<FamilyExtent>,
 }
 
 /// Construction and queries.
@@ -107,6 +118,8 @@ impl Pool {
             syncs,
             catalog,
             ios: InFlight::default(),
+            cleanup_work: CLEANUP_WORK,
+            wasteful: Vec::new(),
         }
     }
 
@@ -171,7 +184,7 @@ impl Pool {
 impl Pool {
     /// Applies a change in memory and queues its log record.
     pub(crate) fn commit(&mut self, index: ReplicaIndex, change: &Change) -> RecordSeq {
-        let (record, freed) = self.journal.commit(index, change);
+        let (record, released) = self.journal.commit(index, change);
         match change {
             Change::Create { source, size, .. } => {
                 self.syncs.add_replica(index);
@@ -181,22 +194,15 @@ impl Pool {
             }
             Change::Delete => {
                 self.checksums.remove_replica(index);
+                self.writeback.end_catch_up(index);
                 self.syncs.remove_replica(index);
                 self.unverified.remove_replica(index);
             }
+            Change::Snapshot { .. } => self.writeback.end_catch_up(index),
             Change::SnapshotsOnly => self.unverified.remove_replica(index),
             _ => {}
         }
-        if planted(Bug::ReuseBeforeUnmapped) {
-            for physical in freed {
-                self.space.put_back(physical);
-            }
-        } else if !freed.is_empty() {
-            self.space.unmapping(freed.len());
-            // Reuse must wait until the record is durable. If a crash lost it, the previous owner
-            // would get the extents back.
-            self.journal.when_durable(record, Wake::Release(freed));
-        }
+        self.release(record, released);
         record
     }
 
@@ -299,6 +305,11 @@ impl Pool {
         synced
     }
 
+    /// Wakes `op` after a sync that has not started yet.
+    pub(crate) fn after_sync(&mut self, op: Key) {
+        self.syncs.wait(SyncWake::Op(op));
+    }
+
     /// Wakes `op` when the data and the checksums of its replica are durable.
     pub(crate) fn after_writeback(&mut self, op: Key) {
         self.writeback.enqueue(Job::Barrier(op));
@@ -319,11 +330,6 @@ impl Pool {
     /// All blocks of this region have a trusted checksum again, or are known to be damaged.
     pub(crate) fn set_verified(&mut self, index: ReplicaIndex, region: Region) {
         self.unverified.remove(index, region);
-    }
-
-    /// See [`Writeback::poll_memory`].
-    pub(crate) fn poll_memory(&mut self, op: Key) -> bool {
-        self.writeback.poll_memory(&self.checksums, op)
     }
 }
 
@@ -570,12 +576,16 @@ impl Pool {
         self.ios.read(Io::Probe { op }, (0, BLOCK))
     }
 
-    /// Makes freed and added extents available, and releases memory.
+    /// Makes freed and added extents available, releases memory, and ends waits for a catch-up.
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
+        if self.state().needs_cleanup() {
+            self.clean_up(out);
+        }
         self.space.reclaim(self.now, out);
         self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
         self.checksums.evict();
+        self.writeback.update_catch_ups(&self.checksums, self.now);
     }
 
     /// See [`Space::next_served`].

@@ -98,16 +98,7 @@ impl Service {
                 self.shutdown.begin(sessions, op, out)
             }
             Input::Admin { op, admin } => {
-                let shrinks = match admin {
-                    Admin::DropSnapshot { replica, .. } | Admin::DeleteReplica { replica } => {
-                        pool.journal().find(replica).map(|index| pool.state()[index].family())
-                    }
-                    _ => None,
-                };
                 admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);
-                if let Some(family) = shrinks {
-                    self.merges.reclaim(pool, family);
-                }
             }
             Input::Tick if pool.failed().is_some() => {}
             Input::Tick => {
@@ -198,6 +189,9 @@ impl Service {
             Request::OrderedFlush => self.flushes.begin_ordered(sessions, caller),
             Request::CloseEra { era } => {
                 barrier::close_era(pool, sessions, caller, stamp(era), out)
+            }
+            Request::PrepareSnapshot => {
+                pool.begin_catch_up(caller.replica, sessions.begin(caller, OpKind::Record))
             }
             Request::Snapshot { snapshot, size } => {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
@@ -319,6 +313,9 @@ impl Service {
     /// Does the background work that follows every input.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
+        while let Some(key) = pool.next_caught_up() {
+            self.advance(pool, key, out);
+        }
         self.merges.end_round(pool, out);
         while let Some(key) = self.merges.next_woken() {
             self.advance(pool, key, out);

@@ -18,7 +18,7 @@ use types::{SnapshotId, VolumeId};
 /// A relative is ignored if it shares less than 1/`NEGLIGIBLE` of a volume's data.
 const NEGLIGIBLE: u64 = 10;
 /// A volume waits for a relative that has at most this many times their shared data left to copy.
-const PATIENCE: u64 = 2;
+const MAX_WAIT_FACTOR: u64 = 2;
 
 /// What a new replica starts from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +136,7 @@ impl<'s> Family<'s> {
             let complete = in_sync(self.state, relative.volume).map(|it| self.allocated(it)).max();
             arriving(self.state, relative.volume).any(|target| {
                 let left = complete.unwrap_or(0).saturating_sub(self.allocated(target));
-                !self.has_replica_in(target.location()) && left <= PATIENCE * relative.likely
+                !self.has_replica_in(target.location()) && left <= MAX_WAIT_FACTOR * relative.likely
             })
         };
         let moving = self.relatives.iter().filter(|relative| !self.is_stuck(relative.volume));

@@ -45,8 +45,6 @@ pub enum Bug {
     TrustIncompleteBitmap,
     /// A resync assumes that the target has not changed since the snapshot that both sides have (R19).
     TargetEqualsBase,
-    /// A resync assumes that a target which started as a clone has the volume's first contents (R19).
-    TrustSeed,
     /// A resync does not copy a write that was deferred to it (R21).
     DeferredForgotten,
     /// A member that returns after a reboot stays in the ISR (R9).
@@ -152,7 +150,6 @@ impl Bug {
         (Self::SourceBitmapOnly, "source-bitmap-only"),
         (Self::TrustIncompleteBitmap, "trust-incomplete-bitmap"),
         (Self::TargetEqualsBase, "target-equals-base"),
-        (Self::TrustSeed, "trust-seed"),
         (Self::DeferredForgotten, "deferred-forgotten"),
         (Self::KeepIsrAfterReboot, "keep-isr-after-reboot"),
         (Self::JoinWithoutFlush, "join-without-flush"),

@@ -289,10 +289,7 @@ impl World {
     /// A resync has met a damaged block of which no other copy can be reached. The checkers know no lost
     /// blocks, so the damage is undone and the resync fails instead.
     fn avert_loss(&mut self, n: usize, volume: VolumeId, link: LinkId, seq: u64) {
-        self.repair(|_| true);
-        for drive in self.nodes.iter_mut().flat_map(|node| &mut node.drives) {
-            drive.disk.heal_sectors();
-        }
+        self.undo_all_damage();
         let reply = Reply::Failed(WireError::Refused { reason: "no block may be lost".into() });
         if let Some(data) = self.data_mut(n) {
             data.work.push_back(Work::Engine(volume, EngineInput::Reply { link, seq, reply }));

@@ -521,6 +521,14 @@ impl World {
         done
     }
 
+    /// Undoes bit rot and bad sectors on all disks.
+    pub(crate) fn undo_all_damage(&mut self) {
+        self.repair(|_| true);
+        for drive in self.nodes.iter_mut().flat_map(|node| &mut node.drives) {
+            drive.disk.heal_sectors();
+        }
+    }
+
     /// Undoes the matching bit rot wherever it is still on disk.
     pub(crate) fn repair(&mut self, which: impl Fn(&Rotten) -> bool) {
         let (back, stay): (Vec<Rotten>, Vec<Rotten>) =

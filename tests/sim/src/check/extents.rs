@@ -29,7 +29,7 @@ impl World {
         let (store, disk) = (self.store(disk)?, &self.drive(disk).disk);
         for info in store.replicas() {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
-            if self.checks.seeded.contains(&info.replica) {
+            if self.operator.seeded.contains(&info.replica) {
                 continue;
             }
             for region in 0..info.size.div_ceil(REGION) {

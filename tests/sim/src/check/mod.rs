@@ -17,7 +17,7 @@ pub mod snapshots;
 
 use crate::clock::Time;
 use crate::drive::DiskId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
 /// The state of all checkers, and the violations that they found.
@@ -37,8 +37,6 @@ pub struct Checks {
     /// Replicas whose pool was rolled back to an older image, with their node and the epoch that
     /// they had sealed.
     pub(crate) rolled_back: BTreeMap<ReplicaId, (NodeId, Epoch)>,
-    /// Replicas that started as clones of another volume.
-    pub(crate) seeded: BTreeSet<ReplicaId>,
     /// Ids of the volumes, by index.
     pub volumes: Vec<VolumeId>,
 }

@@ -4,7 +4,8 @@ use crate::clock::Time;
 use crate::plan::Theme;
 use crate::rng::Rng;
 use core::time::Duration;
-use types::{BLOCK, VolumeId};
+use std::collections::BTreeSet;
+use types::{BLOCK, ReplicaId, VolumeId};
 
 /// A volume that the operator creates and keeps in use.
 #[derive(Debug)]
@@ -108,6 +109,8 @@ pub struct NodeRemoval {
 pub struct Operator {
     pub workload: Workload,
     pub volumes: Vec<DesiredVolume>,
+    /// The replicas that were added as clones of another volume.
+    pub seeded: BTreeSet<ReplicaId>,
     /// Nodes that are to join, and when.
     pub joiners: Vec<(usize, u64)>,
     /// A node that is removed from the cluster.

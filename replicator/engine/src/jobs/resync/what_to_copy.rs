@@ -48,7 +48,7 @@ impl Baseline {
         // stamp is a second line of defence, at the cost of some needless comparisons.
         let mut above = closed(source).min(closed(target)).unwrap_or_default();
         // A clone starts with a closed era of epoch 0. Outside the ISR, it may be a clone of anything.
-        if above.epoch == Epoch(0) && !core.is_attaching() && !planted(Bug::TrustSeed) {
+        if above.epoch == Epoch(0) && !core.is_attaching() {
             above = EraStamp::default();
         }
         if planted(Bug::DirtySinceAttach) {

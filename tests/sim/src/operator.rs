@@ -129,7 +129,7 @@ impl World {
         if state.version < ClusterVersion::INTEGRITY || seeds.is_empty() || random % 2 == 0 {
             return new;
         }
-        self.operator.seeded.insert(new.replica);
+        self.operator.add_seeded(new.replica);
         self.counters.count(Counter::Seeds, 1);
         NewReplica { seed: Some(*seeds[random / 2 % seeds.len()]), ..new }
     }

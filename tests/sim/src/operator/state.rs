@@ -133,6 +133,10 @@ pub struct Operator {
 }
 
 impl Operator {
+    pub(super) fn add_seeded(&mut self, replica: ReplicaId) {
+        self.seeded.insert(replica);
+    }
+
     /// Blocks of a volume.
     #[must_use]
     pub fn blocks(&self, volume: usize) -> u32 {

@@ -13,6 +13,8 @@ use crate::sharing::Share;
 use metadata::{
     ClusterVersion, Lifecycle, Location, Replica, ReplicaState, SnapshotState, State, Volume,
 };
+use std::collections::BTreeSet;
+use store::ReplicaInfo;
 use types::{SnapshotId, VolumeId};
 
 /// A relative is ignored if it shares less than 1/`NEGLIGIBLE` of a volume's data.
@@ -48,8 +50,14 @@ pub(crate) struct Family<'s> {
 }
 
 impl<'s> Family<'s> {
-    /// Finds the relatives in the pool of the in-sync replica that shares the most.
-    pub(crate) fn of(state: &'s State, pools: &'s Pools, volume: &'s Volume) -> Self {
+    /// Finds the relatives in the pool of the in-sync replica that shares the most, except for the
+    /// `unreliable` ones.
+    pub(crate) fn of(
+        state: &'s State,
+        pools: &'s Pools,
+        volume: &'s Volume,
+        unreliable: &BTreeSet<VolumeId>,
+    ) -> Self {
         let mut family = Self { state, pools, volume, relatives: Vec::new() };
         let reported = in_sync(state, volume).filter_map(|replica| {
             let pool = capacity::usage(pools, replica.location())?;
@@ -66,6 +74,7 @@ impl<'s> Family<'s> {
             if other.family == share.family
                 && let Some((relative, _)) = state.replica(*replica)
                 && relative.volume != volume.volume
+                && !unreliable.contains(&relative.volume)
                 && let Some((seed, likely)) = family.seed_from(relative, share, *other)
                 && likely > threshold
             {
@@ -87,8 +96,7 @@ impl<'s> Family<'s> {
             return Some((Seed::Origin(origin.snapshot), own.most));
         }
         let can_snapshot = relative.lifecycle == Lifecycle::Live && !self.is_stuck(relative);
-        // A clone cannot be smaller than its snapshot.
-        let fits = relative.reserved() <= self.volume.size;
+        let fits = relative.reserved() <= largest_seed(self.state, self.volume);
         (can_snapshot && fits)
             .then_some((Seed::Relative(relative.volume), own.most.min(other.head)))
     }
@@ -134,8 +142,9 @@ impl<'s> Family<'s> {
         }
         let is_near = |relative: &&Relative<'s>| {
             let complete = in_sync(self.state, relative.volume).map(|it| self.allocated(it)).max();
+            let Some(complete) = complete else { return false };
             arriving(self.state, relative.volume).any(|target| {
-                let left = complete.unwrap_or(0).saturating_sub(self.allocated(target));
+                let left = complete.saturating_sub(self.allocated(target));
                 !self.has_replica_in(target.location()) && left <= MAX_WAIT_FACTOR * relative.likely
             })
         };
@@ -155,6 +164,20 @@ impl<'s> Family<'s> {
         let pool = capacity::usage(self.pools, replica.location());
         pool.and_then(|pool| pool.allocated.get(&replica.replica)).copied().unwrap_or(0)
     }
+}
+
+/// The most bytes that a seed of `volume` may have. A resync builds each snapshot on the seed, and would
+/// leave another volume's data beyond the end of a smaller one, where a clone or a revert shows them (R23).
+pub(crate) fn largest_seed(state: &State, volume: &Volume) -> u64 {
+    state.snapshots_of(volume.volume).map(|snapshot| snapshot.size).fold(volume.size, u64::min)
+}
+
+/// Whether `found`, a replica of `volume`, may still contain data of its seed, which no user may see (R23).
+#[must_use]
+pub fn has_seed_data(volume: &Volume, found: &ReplicaInfo) -> bool {
+    // After a forced recovery, the record may be from before the replica joined.
+    let is_seeded = volume.replicas.get(&found.replica).is_some_and(|entry| entry.seed.is_some());
+    is_seeded && !found.isr.lists(found.replica)
 }
 
 fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s Replica> {

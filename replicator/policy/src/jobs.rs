@@ -14,7 +14,7 @@ use core::time::Duration;
 use metadata::{
     ClusterVersion, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{Instant, NodeId, PoolId, ReplicaId, VolumeId};
 
 /// A job is stalled after this long without progress.
@@ -31,6 +31,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a new replica that has failed counts after its removal. The next attempt begins within this
 /// time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a volume that has failed to give a seed is not asked again.
+const SEED_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most replicas beyond the desired number that a volume gets in place of stalled ones. If
 /// those stall too, the fault lies with the source.
 const MAX_EXTRA_REPLICAS: usize = 2;
@@ -166,6 +168,8 @@ pub struct Jobs {
     errors: BTreeMap<VolumeId, (Instant, String)>,
     /// When each volume was last seen with a new replica that had failed.
     failed_targets: BTreeMap<VolumeId, Instant>,
+    /// When a snapshot of each volume last failed to be taken as a seed.
+    failed_seeds: BTreeMap<VolumeId, Instant>,
     running: BTreeMap<(Kind, Subject), Progress>,
     looked: Option<Instant>,
 }
@@ -192,6 +196,7 @@ impl Jobs {
         let passed = passed.min(JOB_INTERVAL + STALL_THRESHOLD);
         self.errors.retain(|_, (at, _)| now.since(*at) < REPORT_TIMEOUT);
         self.failed_targets.retain(|_, at| now.since(*at) < RETRY_TIMEOUT);
+        self.failed_seeds.retain(|_, at| now.since(*at) < SEED_RETRY_TIMEOUT);
         self.reports.retain(|reporter, (at, _)| {
             let is_down = matches!(reporter, Reporter::Node(node) if state.is_down(*node));
             !is_down && now.since(*at) < REPORT_TIMEOUT
@@ -243,6 +248,26 @@ impl Jobs {
             progress.update(report, passed);
             self.running.insert(job, progress);
         }
+    }
+
+    /// Records that no snapshot of `volume` could be taken as a seed for a relative.
+    pub fn record_failed_seed(&mut self, volume: VolumeId, now: Instant) {
+        self.failed_seeds.insert(volume, now);
+    }
+
+    /// The volumes on which the rebuild of a relative must not depend: their own is stalled, or they have
+    /// failed to give a seed.
+    pub(crate) fn unreliable(&self, state: &State) -> BTreeSet<VolumeId> {
+        let mut volumes: BTreeSet<VolumeId> = self.failed_seeds.keys().copied().collect();
+        for ((kind, subject), progress) in &self.running {
+            let volume = match (kind, subject) {
+                (_, Subject::Replica(replica)) => state.replica(*replica).map(|(it, _)| it.volume),
+                (Kind::Rebuild, Subject::Volume(volume)) => Some(*volume),
+                _ => None,
+            };
+            volumes.extend(volume.filter(|_| progress.idle >= STALL_TIMEOUT));
+        }
+        volumes
     }
 
     /// The jobs that are stalled.

@@ -84,6 +84,8 @@ pub struct HeartbeatTable {
     rebalancer: Rebalancer,
     pub upgrade: Upgrade,
     pub jobs: Jobs,
+    /// See [`Jobs::unreliable`].
+    unreliable: BTreeSet<VolumeId>,
     broken_paths: BrokenPaths,
     /// Snapshots that this leader is taking, or cloning from.
     own: BTreeSet<SnapshotId>,
@@ -117,6 +119,7 @@ impl HeartbeatTable {
             pools: Pools::new(),
             upgrade: Upgrade::default(),
             jobs: Jobs::default(),
+            unreliable: BTreeSet::new(),
             broken_paths: BrokenPaths::new(),
             own: BTreeSet::new(),
             versions: BTreeMap::new(),
@@ -218,7 +221,7 @@ impl HeartbeatTable {
     /// Where data may be copied, according to the latest heartbeats.
     #[must_use]
     pub fn targets<'s>(&'s self, state: &'s State) -> Targets<'s> {
-        Targets::new(state, &self.pools, &self.broken_paths)
+        Targets::new(state, &self.pools, &self.broken_paths).ignoring(&self.unreliable)
     }
 
     /// Whether every node that is up has sent a heartbeat since `since`.
@@ -346,7 +349,9 @@ impl HeartbeatTable {
 
     /// See [`Jobs::look`].
     pub fn look_at_jobs(&mut self, state: &State, now: Instant, unix_ms: u64) {
-        self.jobs.look(&Targets::new(state, &self.pools, &self.broken_paths), now, unix_ms);
+        let targets = Targets::new(state, &self.pools, &self.broken_paths);
+        self.jobs.look(&targets.ignoring(&self.unreliable), now, unix_ms);
+        self.unreliable = self.jobs.unreliable(state);
     }
 
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
@@ -355,7 +360,8 @@ impl HeartbeatTable {
         let gone = self.gone_pools(state);
         self.worklist.follow(state, now);
         self.waiting.retain(|volume, _| self.worklist.pending.contains(volume));
-        let targets = Targets::new(state, &self.pools, &self.broken_paths);
+        let targets =
+            Targets::new(state, &self.pools, &self.broken_paths).ignoring(&self.unreliable);
         let mut planned = Vec::new();
         for id in self.worklist.round_robin(self.cursor.take()) {
             let step = |volume| replace::step(volume, &self.gone_for(volume, &gone), &targets);

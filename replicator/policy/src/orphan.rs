@@ -1,6 +1,7 @@
 //! Finds the orphans in a pool, and describes them from its catalog (R31). An orphan is a replica or
 //! a snapshot that has no record in the metadata.
 
+use crate::family::has_seed_data;
 use crate::pool::{self, as_found};
 use metadata::{
     Adoption, Catalog, CatalogEntry, Location, ReplicaState, Snapshot, SnapshotState, State,
@@ -44,6 +45,12 @@ pub fn find(state: &State, catalog: &Catalog, present: &[ReplicaInfo]) -> Vec<Or
 }
 
 impl Orphan {
+    /// Whether this is a replica that was never in sync, and may contain data of another volume.
+    #[must_use]
+    pub fn has_seed_data(&self) -> bool {
+        self.entry.as_ref().is_some_and(|entry| has_seed_data(&entry.volume, &self.replica))
+    }
+
     /// The id of the snapshot or the replica.
     #[must_use]
     pub fn id(&self) -> String {

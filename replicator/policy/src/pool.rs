@@ -16,6 +16,7 @@
 #[cfg(test)]
 mod tests;
 
+use crate::family::largest_seed;
 use metadata::{
     Attachment, Command, FoundReplica, Lifecycle, Location, Refused, Replica, ReplicaState,
     Snapshot, SnapshotState, State,
@@ -293,7 +294,9 @@ fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
     if snapshot.is_some() && source.is_none() {
         return Task::Fail { replica, reason: "its source is no longer in the pool".to_owned() };
     }
-    let is_usable = |seed: &&Snapshot| seed.state == SnapshotState::Ready && seed.size <= size;
+    let is_usable = |seed: &&Snapshot| {
+        seed.state == SnapshotState::Ready && seed.size <= largest_seed(state, volume).min(size)
+    };
     let seed = record.seed.and_then(|id| state.snapshots.get(&id)).filter(is_usable);
     let seed = seed
         .and_then(|it| Some((state.clone_source(it.snapshot, record.location())?, it.snapshot)));

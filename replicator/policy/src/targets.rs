@@ -14,7 +14,7 @@ use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
 use metadata::{
     Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, Snapshot, State, Volume,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{ErrorCode, NodeId, SnapshotId, VolumeId, format_size};
 
 /// This many relatives of a volume cost as much to look at as one pool.
@@ -83,6 +83,8 @@ pub struct Targets<'s> {
     pub(crate) state: &'s State,
     pools: &'s Pools,
     broken: &'s BrokenPaths,
+    /// Volumes that no other waits for or starts from.
+    unreliable: &'s BTreeSet<VolumeId>,
     reservations: Reservations<'s>,
     compared: Cell<usize>,
 }
@@ -90,13 +92,20 @@ pub struct Targets<'s> {
 impl<'s> Targets<'s> {
     #[must_use]
     pub fn new(state: &'s State, pools: &'s Pools, broken: &'s BrokenPaths) -> Self {
+        static NONE: BTreeSet<VolumeId> = BTreeSet::new();
         Self {
             state,
             pools,
             broken,
+            unreliable: &NONE,
             reservations: Reservations::new(state, pools),
             compared: Cell::new(0),
         }
+    }
+
+    /// Makes new replicas independent of these volumes, even if they share data with them.
+    pub(crate) fn ignoring(self, unreliable: &'s BTreeSet<VolumeId>) -> Self {
+        Self { unreliable, ..self }
     }
 
     /// How many pools [`Self::place`] has compared so far, which is the measure of its cost.
@@ -186,7 +195,7 @@ impl<'s> Targets<'s> {
     where
         's: 'v,
     {
-        let family = Family::of(self.state, self.pools, volume);
+        let family = Family::of(self.state, self.pools, volume, self.unreliable);
         self.compared.set(self.compared() + family.len() / RELATIVES_PER_POOL);
         family
     }

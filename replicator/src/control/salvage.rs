@@ -143,6 +143,7 @@ async fn present(node: &Node) -> Vec<ReplicaInfo> {
 fn has_data_of(volume: &Volume, found: &ReplicaInfo) -> bool {
     volume.replicas.get(&found.replica).is_some_and(|entry| entry.incarnation == found.incarnation)
         && (found.allocated > 0 || found.isr.lists(found.replica))
+        && !policy::family::has_seed_data(volume, found)
 }
 
 fn volume_id(text: &str) -> Result<VolumeId, Status> {

@@ -41,6 +41,7 @@ pub(super) async fn additional_replica(
         Ok((snapshot, guard)) => (NewReplica { seed: Some(snapshot), ..empty }, Some(guard)),
         Err(status) => {
             tracing::warn!(%volume, %relative, error = status.message(), "a new replica will not share its relative's data");
+            node.heartbeats.record_failed_seed(relative);
             (empty, None)
         }
     }

@@ -112,10 +112,6 @@ impl Change {
         if state.is_down(entry.node) {
             return Err(Refused::NodeIsDown { node: entry.node });
         }
-        if entry.seed.is_some() && (from.partly_resynced || from.sealed == Epoch(0)) {
-            let reason = "it was never in sync, and may contain data of another volume".into();
-            return Err(Refused::NotEligible { volume, replica, reason });
-        }
         let message = format!("{user} salvaged the volume from node {}", entry.node);
         self.override_isr(state, found.clone(), (entry, from), (EventKind::Action, message));
         OK

@@ -205,16 +205,78 @@ impl World {
     }
 }
 
+impl World {
+    /// Node 2 has died, and the first volume is being rebuilt on node 3. Returns its in-sync replica.
+    fn rebuild_first(&mut self) -> ReplicaId {
+        self.kill_node_2();
+        while self.act(&[location(2)]) {}
+        *self.cluster.state.volumes.values().next().unwrap().isr.first().unwrap()
+    }
+
+    fn kill_node_2(&mut self) {
+        self.cluster.done(Command::NodeDown { node: NodeId(2) });
+        for record in self.cluster.state.clone().volumes.values() {
+            let Volume { volume, epoch, isr_version, .. } = *record;
+            let lost = record.replicas.values().filter(|it| it.node == NodeId(2));
+            let remove = lost.map(|it| it.replica).collect();
+            self.cluster.done(Command::ShrinkIsr { volume, epoch, isr_version, remove });
+        }
+    }
+}
+
+#[test]
+fn no_volume_waits_for_a_relative_that_has_lost_its_source() {
+    let mut world = World::new(&[1, 2]);
+    let replica = world.rebuild_first();
+    world.cluster.done(Command::ReplicaFailed { replica, reason: "bad".into() });
+    assert!(world.act(&[location(2)]));
+}
+
+#[test]
+fn no_volume_waits_for_a_relative_whose_rebuild_is_stalled() {
+    let mut world = World::new(&[1, 2]);
+    world.rebuild_first();
+    let state = &world.cluster.state;
+    let mut table = HeartbeatTable::new(Instant(0));
+    for (node, usage) in world.pools() {
+        table.record_heartbeat(state.nodes[&node].info(), usage, Instant(0));
+    }
+    let last = state.volumes.values().last().unwrap();
+    let released = (0..100).step_by(2).find(|second| {
+        table.look_at_jobs(state, Instant(0).after(Duration::from_secs(*second)), 0);
+        table.targets(state).awaited_relative(last).is_none()
+    });
+    assert_eq!(released, Some(crate::jobs::STALL_TIMEOUT.as_secs()));
+}
+
+#[test]
+fn seed_is_not_larger_than_any_snapshot_and_is_not_salvaged() {
+    let mut world = World::new(&[1, 2]);
+    world.rebuild_first();
+    world.finish_resyncs();
+    while world.act(&[location(2)]) {}
+    let mut state = world.cluster.state.clone();
+    let record = state.volumes.values().last().unwrap().clone();
+    let target = *arriving(&state, &record).next().unwrap();
+    let found = ReplicaInfo { replica: target.replica, ..ReplicaInfo::default() };
+    assert!(has_seed_data(&record, &found));
+
+    let creating = Replica { state: ReplicaState::Creating, ..target };
+    let is_cloned = |state: &State| {
+        let tasks = crate::pool::plan_for(state, location(3), &[(&record, &creating)], &[]);
+        matches!(tasks[..], [crate::pool::Task::Create { source: Some(_), .. }])
+    };
+    assert!(is_cloned(&state));
+    let mut smaller = state.snapshots[&target.seed.unwrap()].clone();
+    (smaller.snapshot, smaller.volume, smaller.size) = (SnapshotId::default(), record.volume, MIB);
+    state.snapshots.insert(smaller.snapshot, smaller);
+    assert!(!is_cloned(&state));
+}
+
 #[test]
 fn clones_of_a_dead_node_are_rebuilt_as_one_copy_into_a_pool_that_has_no_space_for_more() {
     let mut world = World::new(&[1, 2]);
-    world.cluster.done(Command::NodeDown { node: NodeId(2) });
-    for record in world.cluster.state.clone().volumes.values() {
-        let Volume { volume, epoch, isr_version, .. } = *record;
-        let lost = record.replicas.values().filter(|it| it.node == NodeId(2));
-        let remove = lost.map(|it| it.replica).collect();
-        world.cluster.done(Command::ShrinkIsr { volume, epoch, isr_version, remove });
-    }
+    world.kill_node_2();
     world.assert_follow_to_node_3(&[location(2)]);
 }
 

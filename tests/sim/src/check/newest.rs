@@ -129,6 +129,9 @@ impl World {
         else {
             return;
         };
+        if policy::family::has_seed_data(record, &found) {
+            return;
+        }
         let from = policy::pool::as_found(&found);
         let announced = from.in_sync_until(record).filter(|_| !from.partly_resynced);
         if let Some(then) = announced.and(self.checks.newest.left.get(&source.replica)) {

@@ -65,8 +65,6 @@ fn samples() -> Vec<Frame> {
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 9, count: 4 },
         Request::Allocated { snapshot: None, first: 9, count: 4 },
-        Request::Differences { snapshot: Some(snapshot), base: None, first: 9 },
-        Request::Differences { snapshot: None, base: Some(snapshot), first: 9 },
     ];
     let errors = [
         WireError::Fenced { sealed: Epoch(12) },
@@ -249,6 +247,8 @@ fn checks_and_repairs_decode() {
         Request::RepairChecksum { snapshot, offset: 8192, crc: u32::MAX },
         Request::MarkLost { offset: 8192, era: Era(3) },
         Request::Unverified { first: 7 },
+        Request::Differences { snapshot, base: None, first: 9 },
+        Request::Differences { snapshot: None, base: snapshot, first: 9 },
         Request::PrepareSnapshot,
     ];
     let digest = Digest { crc: 5, hash: u64::MAX - 1 };

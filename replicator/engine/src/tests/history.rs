@@ -105,6 +105,11 @@ impl History {
         self.power_lost = self.tick();
     }
 
+    /// Whether a write to `block` was submitted after the time `invoked`.
+    pub(super) fn is_written_after(&self, block: u64, invoked: u64) -> bool {
+        self.blocks.get(&block).into_iter().flatten().any(|write| write.invoked > invoked)
+    }
+
     pub(super) fn written(&self) -> Vec<u64> {
         self.blocks.keys().copied().collect()
     }

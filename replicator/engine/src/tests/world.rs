@@ -410,10 +410,13 @@ impl World {
             (Ok(data), Kind::Read) => self.check_read(slot, &pending, data.as_ref().unwrap()),
             (Ok(_), Kind::Write { fua, .. }) => {
                 self.history.acked(slot, id, fua);
-                if newest && (fua || !self.slots[slot].engine.has_unreplicated_writes()) {
-                    let at = self.history.tick();
-                    for block in pending.blocks.clone() {
-                        self.check_in_sync(block, slot, at, fua);
+                let is_replicated = !self.slots[slot].engine.has_unreplicated_writes();
+                let at = self.history.tick();
+                for block in pending.blocks.clone() {
+                    // A later write may have been acknowledged during the flush, and need not be durable.
+                    let durable = fua && !self.history.is_written_after(block, pending.invoked);
+                    if newest && (durable || is_replicated) {
+                        self.check_in_sync(block, slot, at, durable);
                     }
                 }
             }

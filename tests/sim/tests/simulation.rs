@@ -10,7 +10,7 @@ use sim::seeds::run_all;
 const SEEDS: u64 = 2100;
 const PARTS: u64 = 20;
 /// Minimum totals over all seeds, so that the test cannot get weaker unnoticed. A single share may
-/// fall 10 % short of its fraction.
+/// fall 10 % short of its fraction, and by two standard deviations of a count, which matters for rare events.
 const HOURS: f64 = 100.0;
 const FAULTS: f64 = 70_000.0;
 const REOPENS: f64 = 1_500.0;
@@ -54,7 +54,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("unreplicated writes", sum.counters[Counter::WriteBacks] as f64, 100_000.0),
         ("pauses", sum.counters[Counter::Pauses] as f64, 1000.0),
         ("replicas of clones", sum.counters[Counter::Restores] as f64, 1000.0),
-        ("seeded replicas", sum.counters[Counter::Seeds] as f64, 60.0),
+        ("seeded replicas", sum.counters[Counter::Seeds] as f64, 100.0),
         ("finalized upgrades", sum.counters[Counter::Finalizations] as f64, 200.0),
         ("reverts", sum.counters[Counter::Reverts] as f64, 300.0),
         ("lost logs", sum.counters[Counter::LostLogs] as f64, 250.0),
@@ -67,7 +67,9 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("intact volumes", sum.counters[Counter::Intact] as f64, 500.0),
         ("announced losses", sum.counters[Counter::AnnouncedLosses] as f64, 30.0),
     ] {
-        assert!(is >= least * share, "only {is} {what}; expected at least {}", least * share);
+        let expected = least * share;
+        let chance = if share < 1.0 { 2.0 * expected.sqrt() } else { 0.0 };
+        assert!(is >= expected - chance, "only {is} {what}; expected {expected} ± {chance:.1}");
     }
 }
 

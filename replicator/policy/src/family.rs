@@ -180,7 +180,11 @@ pub fn has_seed_data(volume: &Volume, found: &ReplicaInfo) -> bool {
     is_seeded && !found.isr.lists(found.replica)
 }
 
-fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s Replica> {
+/// The in-sync replicas of `volume` that are available now.
+pub(crate) fn in_sync<'s>(
+    state: &'s State,
+    volume: &'s Volume,
+) -> impl Iterator<Item = &'s Replica> {
     let members = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
     members.filter(|replica| replica.state == ReplicaState::Ready && !state.is_unavailable(replica))
 }

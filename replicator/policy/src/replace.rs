@@ -17,6 +17,7 @@
 mod tests;
 
 use crate::capacity::is_new;
+use crate::family::arriving;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Obstacle, Refusal, Targets, another_replica};
 use core::time::Duration;
@@ -215,9 +216,7 @@ pub fn blocked(
 pub fn offline_rebuild_done(state: &State, volume: VolumeId) -> bool {
     let Some(volume) = state.volumes.get(&volume) else { return true };
     let view = View { state, volume };
-    !volume.is_replicated()
-        || view.staying() >= volume.repl as usize
-        || !view.replicas().any(|r| view.rebuildable(r))
+    !volume.is_replicated() || view.staying() >= volume.repl as usize || !view.has_target()
 }
 
 /// One volume together with the cluster state.
@@ -258,11 +257,10 @@ impl<'s> View<'s> {
         self.replicas().filter(|r| self.stays(r)).count()
     }
 
-    /// Whether the replica is outside the ISR but could be resynced now, or as soon as it has been
+    /// Whether a replica is outside the ISR but could be resynced now, or as soon as it has been
     /// created.
-    fn rebuildable(self, replica: &Replica) -> bool {
-        let there = matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready);
-        there && !replica.paused && !self.in_isr(replica) && self.available(replica)
+    fn has_target(self) -> bool {
+        arriving(self.state, self.volume).next().is_some()
     }
 
     /// Whether a replica may stay in a pool, and whether the pool has the preferred class.
@@ -290,8 +288,7 @@ impl<'s> View<'s> {
         if let Some(action) = self.pause_or_resume(targets).or_else(|| self.vacate(gone, targets)) {
             return Some(action);
         }
-        let has_target = self.replicas().any(|r| self.rebuildable(r));
-        if !has_target && targets.awaited_relative(self.volume).is_some() {
+        if !self.has_target() && targets.awaited_relative(self.volume).is_some() {
             return None;
         }
         if self.attached_node().is_none() {
@@ -403,8 +400,7 @@ impl<'s> View<'s> {
         };
         let needed = self.volume.reverting_to().is_none()
             && !self.volume.unconfirmed
-            && (self.replicas().any(|r| self.rebuildable(r))
-                || self.missing(gone, targets).is_some());
+            && (self.has_target() || self.missing(gone, targets).is_some());
         needed.then_some(action)
     }
 

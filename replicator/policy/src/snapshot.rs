@@ -4,7 +4,7 @@
 #[cfg(test)]
 mod tests;
 
-use crate::family::arriving;
+use crate::family::{arriving, in_sync};
 use metadata::{
     Attachment, Command, NodeStatus, Replica, ReplicaState, Snapshot, SnapshotKey, SnapshotState,
     State, Volume, VolumeKey,
@@ -106,12 +106,6 @@ pub fn snapshot_node(state: &State, volume: &Volume) -> Option<NodeId> {
             None
         }
     }
-}
-
-/// The in-sync replicas of `volume` that are available now.
-fn in_sync<'s>(state: &'s State, volume: &'s Volume) -> impl Iterator<Item = &'s Replica> {
-    let replicas = volume.replicas.values();
-    replicas.filter(|r| volume.isr.contains(&r.replica) && usable(state, r))
 }
 
 fn usable(state: &State, replica: &Replica) -> bool {

@@ -25,7 +25,7 @@ fn source(mebibytes: u64) -> (Node, SessionId) {
     (node, session)
 }
 
-fn request(n: u8, snapshot: SnapshotId, size: u64) -> Admin {
+pub fn request(n: u8, snapshot: SnapshotId, size: u64) -> Admin {
     let (volume, incarnation) = (volume(n), incarnation(n));
     Admin::CloneReplica {
         volume,

@@ -1,18 +1,15 @@
 //! The chunks in which two versions differ, as a resync asks for them (R19).
 
-use store::{Admin, SessionId};
-use types::{BLOCK, Era, SnapshotId};
+use store::SessionId;
+use types::{BLOCK, Era};
 use wire::{Reply, Request, Role, WireError};
 
-use crate::node::{MIB, Node, filled, incarnation, replica, volume};
-use crate::snapshots::{EXTENT, SIZE, node, take};
+use crate::clones;
+use crate::node::{MIB, Node, filled, replica};
+use crate::snapshots::{EXTENT, SIZE, id, node, take};
 
 /// The chunks of a region's first extent.
 const FIRST_EXTENT: u64 = 0b1111;
-
-fn id(n: u8) -> SnapshotId {
-    SnapshotId::from_bytes([n; 16])
-}
 
 fn differences(
     node: &mut Node,
@@ -72,15 +69,7 @@ fn clone_is_compared_with_a_snapshot_of_its_source() {
     let (mut node, session) = node();
     node.write(session, 0, filled(MIB, 1), 1);
     take(&mut node, session, 1);
-    let clone = Admin::CloneReplica {
-        volume: volume(2),
-        replica: replica(2),
-        incarnation: incarnation(2),
-        size: SIZE,
-        source: replica(1),
-        snapshot: id(1),
-    };
-    node.admin(clone).unwrap();
+    node.admin(clones::request(2, id(1), SIZE)).unwrap();
     let (clone, _) = node.attach(2, 1, Role::Engine);
     node.write(clone, 0, filled(EXTENT, 2), 1);
     node.write(session, 2 * MIB, filled(EXTENT, 3), 1);

@@ -82,6 +82,12 @@ struct Label {
     excess: bool,
 }
 
+impl Label {
+    fn background_cost(self) -> u64 {
+        if self.class == Class::Queued(Lane::Background) { self.cost } else { 0 }
+    }
+}
+
 #[derive(Default)]
 struct Link {
     /// By sequence number, with the time and [`Answered::in_flight`] at which each passed.
@@ -103,13 +109,19 @@ impl Link {
         let free = |class, kind| Label { class, kind, cost: 0, small: false, excess: false };
         let (kind, len) = match request {
             Request::Ping => return free(Class::Urgent, Kind::Other),
-            Request::Flush | Request::OrderedFlush => {
+            Request::Flush => {
                 self.unflushed = 0;
-                let ordered = matches!(request, Request::OrderedFlush);
-                return free(if ordered { Class::Barrier } else { Class::Immediate }, Kind::Flush);
+                return free(Class::Immediate, Kind::Flush);
+            }
+            // It covers acknowledged writes (R29), and those are never background work. A commit
+            // would otherwise wait for a scrub or a move that is being paced for its sake.
+            Request::OrderedFlush => {
+                self.unflushed = 0;
+                return free(Class::ForegroundBarrier, Kind::Flush);
             }
             Request::SyncPoint { .. }
             | Request::PrepareSnapshot
+            | Request::Snapshots
             | Request::MarkIntent { .. }
             | Request::Changed { .. }
             | Request::Differences { .. }
@@ -184,6 +196,8 @@ pub struct Gate {
     links: BTreeMap<u64, Link>,
     /// Indexed by [`limit_of`].
     in_flight: [u64; 2],
+    /// The part of `in_flight` that is background work.
+    background: u64,
     /// When a large request was last answered, or was the only one to have passed.
     progress: Instant,
 }
@@ -230,6 +244,7 @@ impl Gate {
         let (link, index) = (self.links.get_mut(&submission.link)?, limit_of(label.class));
         link.in_flight[index] += label.cost;
         self.in_flight[index] += label.cost;
+        self.background += label.background_cost();
         link.passed.insert(submission.seq, (label, now, self.in_flight[index]));
         Some((submission, label.class, label.cost))
     }
@@ -242,6 +257,7 @@ impl Gate {
         link.small -= u32::from(label.small);
         link.in_flight[limit_of(class)] -= cost;
         self.in_flight[limit_of(class)] -= cost;
+        self.background -= label.background_cost();
         if matches!(class, Class::Queued(Lane::Bulk | Lane::Background)) && !label.excess {
             self.progress = now;
         }
@@ -261,6 +277,14 @@ impl Gate {
         for (total, own) in self.in_flight.iter_mut().zip(link.in_flight) {
             *total -= own;
         }
+        for (label, ..) in link.passed.values() {
+            self.background -= label.background_cost();
+        }
+    }
+
+    /// The cost of the background requests that have passed and are unanswered.
+    pub(crate) fn background(&self) -> u64 {
+        self.background
     }
 
     /// Whether bulk or background requests have passed and are unanswered.

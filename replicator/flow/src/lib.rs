@@ -20,6 +20,7 @@
 mod batch;
 mod budget;
 mod congestion;
+mod duty_cycle;
 mod gate;
 mod pacer;
 mod path;

@@ -38,15 +38,15 @@ const BURST: Duration = Duration::from_millis(4);
 
 /// A token bucket, represented by the time at which all work so far is paid for.
 #[derive(Default)]
-pub(crate) struct Bucket(Instant);
+struct Bucket(Instant);
 
 impl Bucket {
-    pub(crate) fn opens(&self) -> Instant {
+    fn opens(&self) -> Instant {
         self.0
     }
 
     /// `rate` is in bytes per second. Unused time is `saved` up to this long.
-    pub(crate) fn charge(&mut self, now: Instant, bytes: u64, rate: f64, saved: Duration) {
+    fn charge(&mut self, now: Instant, bytes: u64, rate: f64, saved: Duration) {
         let earliest = Instant(now.0.saturating_sub(saved.max(BURST).as_nanos() as u64));
         self.0 = self.0.max(earliest).after(Duration::from_secs_f64(bytes as f64 / rate));
     }
@@ -124,7 +124,7 @@ impl Pacer {
     }
 
     /// Whether commits are running, and are too fast for the pacer to protect.
-    pub(crate) fn has_fast_commits(&self, now: Instant) -> bool {
+    fn has_fast_commits(&self, now: Instant) -> bool {
         self.has_commits(now) && self.baseline(Interaction::Commit) < MIN_GOALS[0] / 2
     }
 

@@ -3,37 +3,39 @@
 //! A request that waits here has not been admitted by the store. For a seal (R3) it is the same as
 //! one that is still in the network: the seal closes its session, and it is dropped.
 
-use crate::gate::{Answered, Gate, Submission};
-use crate::pacer::{Bucket, MEMORY, Pacer};
+use crate::duty_cycle::DutyCycle;
+use crate::gate::{Answered, Gate, Interaction, Submission};
+use crate::pacer::{MEMORY, Pacer};
 use crate::queue::{Class, Lane};
 use crate::window::{Target, Window};
 use core::time::Duration;
 use types::Instant;
-use wire::Request;
 
 const FIRST_WINDOW: u64 = 4 << 20;
 /// Long enough for many requests to share the syncs that they wait for, and short enough for a
 /// seal or the Raft log to get through.
 const TARGET: Target =
     Target { delay: Duration::from_millis(100), gain: 0.5, range: 1 << 20..=32 << 20 };
-/// The bytes per second that all resyncs together copy beside commits that are too fast for the
-/// pacer. Those compete for CPU time rather than for the disk. It is about one gigabit link.
-const RESYNC_RATE: f64 = (105 << 20) as f64;
 
 /// The queue in front of a store.
 pub struct PoolScheduler {
     gate: Gate,
     window: Window,
     pacer: Pacer,
-    resyncs: Bucket,
+    background: DutyCycle,
     /// The link of the last interaction, and when that link last changed.
     interactive: Option<(u64, Instant)>,
 }
 
 impl Default for PoolScheduler {
     fn default() -> Self {
-        let (gate, pacer, resyncs) = Default::default();
-        Self { gate, window: Window(FIRST_WINDOW), pacer, resyncs, interactive: None }
+        Self {
+            gate: Gate::default(),
+            window: Window(FIRST_WINDOW),
+            pacer: Pacer::default(),
+            background: DutyCycle::default(),
+            interactive: None,
+        }
     }
 }
 
@@ -46,7 +48,10 @@ impl PoolScheduler {
     /// other call, and at [`Self::deadline`].
     pub fn pop(&mut self, now: Instant) -> Option<Submission> {
         let opens = self.opens();
-        let next = self.gate.pop_from(now, self.window.0, |lane| opens[lane as usize] <= now);
+        let admits_background = self.background.admits(now, self.gate.background());
+        let is_open =
+            |lane| opens[lane as usize] <= now && (lane != Lane::Background || admits_background);
+        let next = self.gate.pop_from(now, self.window.0, is_open);
         let Some((submission, class, cost)) = next else {
             let waiting =
                 self.gate.is_waiting(Lane::Bulk) || self.gate.is_waiting(Lane::Background);
@@ -62,13 +67,7 @@ impl PoolScheduler {
             }
             Class::Queued(Lane::Background) => {
                 self.pacer.started(now, cost);
-                let compares = matches!(
-                    submission.request,
-                    Request::Hash { .. } | Request::HashSnapshot { .. } | Request::Check { .. }
-                );
-                if !compares && self.pacer.has_fast_commits(now) {
-                    self.resyncs.charge(now, cost, RESYNC_RATE, Duration::ZERO);
-                }
+                self.background.started(now);
             }
             _ => {}
         }
@@ -77,7 +76,7 @@ impl PoolScheduler {
 
     /// The earliest time for the next request of each lane.
     fn opens(&self) -> [Instant; 3] {
-        [Instant(0), self.pacer.opens(), self.pacer.opens().max(self.resyncs.opens())]
+        [Instant(0), self.pacer.opens(), self.pacer.opens().max(self.background.opens())]
     }
 
     fn is_only_interactive(&self, now: Instant, link: u64) -> bool {
@@ -95,6 +94,9 @@ impl PoolScheduler {
         }
         if let Some((kind, latency)) = answered.interaction {
             self.pacer.sample(now, kind, latency);
+            if kind == Interaction::Commit {
+                self.background.committed(now);
+            }
             if self.interactive.is_none_or(|(last, _)| last != link) {
                 self.interactive = Some((link, now));
             }

@@ -29,6 +29,8 @@ pub enum Class {
     Immediate,
     /// Leaves after all earlier items, and before all later ones that are not urgent.
     Barrier,
+    /// Like a barrier, but overtakes the background lane.
+    ForegroundBarrier,
     /// Waits for its turn in a lane.
     Queued(Lane),
 }
@@ -48,8 +50,14 @@ impl<T> Default for Link<T> {
 }
 
 impl<T> Link<T> {
-    fn is_drained(&self) -> bool {
-        self.lanes.iter().all(VecDeque::is_empty)
+    /// Whether a barrier of this class has to wait for an item in the lanes.
+    fn blocks(&self, class: Class) -> bool {
+        let awaited: &[Lane] = match class {
+            Class::Barrier => &[Lane::Small, Lane::Bulk, Lane::Background],
+            Class::ForegroundBarrier => &[Lane::Small, Lane::Bulk],
+            Class::Urgent | Class::Immediate | Class::Queued(_) => &[],
+        };
+        awaited.iter().any(|lane| !self.lanes[*lane as usize].is_empty())
     }
 }
 
@@ -77,9 +85,10 @@ impl<T> FairQueue<T> {
         let link = self.links.entry(id).or_default();
         match class {
             Class::Urgent => self.ready.push_back((id, item)),
-            _ if !link.held.is_empty() => link.held.push_back((class, item)),
-            Class::Barrier if !link.is_drained() => link.held.push_back((class, item)),
-            Class::Barrier | Class::Immediate => self.ready.push_back((id, item)),
+            _ if !link.held.is_empty() || link.blocks(class) => link.held.push_back((class, item)),
+            Class::Barrier | Class::ForegroundBarrier | Class::Immediate => {
+                self.ready.push_back((id, item));
+            }
             Class::Queued(lane) => {
                 let lane = lane as usize;
                 if link.lanes[lane].is_empty() {
@@ -134,7 +143,7 @@ impl<T> FairQueue<T> {
         let item = if finished { link.lanes[lane].pop_front() } else { None };
         if !link.lanes[lane].is_empty() {
             self.turns[lane].insert((link.start[lane], id));
-        } else if link.is_drained() {
+        } else if link.held.front().is_some_and(|(class, _)| !link.blocks(*class)) {
             for (class, item) in core::mem::take(&mut link.held) {
                 self.push(id, class, item);
             }

@@ -86,7 +86,7 @@ impl Row {
     pub fn goal(self) -> Option<f64> {
         match self {
             Self::AfterSnapshot | Self::AfterNextSnapshot => Some(0.70),
-            Self::Resync => Some(0.80),
+            Self::Resync => Some(0.60),
             _ => None,
         }
     }

@@ -46,6 +46,7 @@ struct Pool {
 struct Outcome {
     /// The bulk work's percentage of the disk.
     share: u64,
+    commits_per_second: u64,
     commit_mean: u64,
     commit_p99: u64,
     longest_backlog: u64,
@@ -150,6 +151,7 @@ impl Pool {
         let commit_p99 = commits[commits.len() * 99 / 100];
         Outcome {
             share: bulk / (seconds * 10 * MS),
+            commits_per_second: commits.len() as u64 / seconds,
             commit_mean: commits.iter().sum::<u64>() / commits.len() as u64,
             commit_p99,
             longest_backlog,
@@ -209,13 +211,46 @@ fn bulk_work_is_not_blamed_for_a_disk_that_has_become_slower() {
 }
 
 #[test]
-fn all_resyncs_share_one_rate_beside_fast_commits() {
-    let mut pool = Pool { flush: MS / 10, background: true, ..Pool::new(1000, 0) };
-    pool.start_writers(5);
-    assert!(pool.run(1).share >= 99);
+fn frequent_commits_keep_most_of_their_rate_beside_resyncs() {
+    for mb_per_second in [400, 1000, 3000] {
+        for flush in [MS / 10, MS / 2, 2 * MS] {
+            let mut pool = Pool { flush, background: true, ..Pool::new(mb_per_second, 0) };
+            pool.start_database();
+            let alone = pool.run(1).commits_per_second;
+            pool.start_writers(5);
+            let outcome = pool.run(5);
+            let case = format!("{mb_per_second} {flush} {alone} {outcome:?}");
+            // The aim is two thirds, but the slowest disk needs a part of each pause to drain.
+            assert!(outcome.commits_per_second * 100 >= alone * 55, "{case}");
+            assert!(outcome.share >= 25, "{case}");
+        }
+    }
+}
+
+#[test]
+fn only_its_link_limits_a_resync_while_there_is_time_to_spare() {
+    for think in [MS, 20 * MS, 1000 * MS] {
+        // The link carries 1,000 MiB/s.
+        let disk = Pool::new(3000, 0);
+        let mut pool = Pool { flush: MS / 10, mover: MS, think, background: true, ..disk };
+        pool.start_backup();
+        let alone = pool.run(30).share;
+        pool.start_database();
+        let outcome = pool.run(30);
+        assert!(outcome.share * 100 >= alone * 95, "{think} {alone} {outcome:?}");
+    }
+}
+
+#[test]
+fn a_resync_gets_the_whole_disk_when_the_commits_end() {
+    let mut pool = Pool { flush: MS / 10, background: true, ..Pool::new(20_000, 0) };
     pool.start_database();
-    pool.run(1);
-    assert!((10..=11).contains(&pool.run(5).share));
+    pool.start_writers(5);
+    assert!(pool.run(2).share < 90);
+    pool.think = 3_600_000 * MS;
+    pool.run(3);
+    let outcome = pool.run(1);
+    assert!(outcome.share >= 99, "{outcome:?}");
 }
 
 #[test]

@@ -48,6 +48,22 @@ fn an_ordered_flush_stays_behind_queued_requests() {
 }
 
 #[test]
+fn frequent_requests_do_not_wait_for_background_work() {
+    let close_era = Request::CloseEra { era: Era(1) };
+    // A scrub lists the snapshots for each region, and commits would queue behind that.
+    let table = [(Request::OrderedFlush, true), (Request::Snapshots, true), (close_era, false)];
+    for (request, overtakes) in table {
+        let gate = &mut Gate::default();
+        for seq in [10, 11] {
+            gate.push(Submission { link: 1, seq, request: LARGE, background: true });
+        }
+        assert_eq!(passing(gate, 0), [(1, 10)]);
+        push(gate, 1, [SMALL, request]);
+        assert_eq!(passing(gate, 0).contains(&(1, 2)), overtakes);
+    }
+}
+
+#[test]
 fn only_a_ping_overtakes_a_barrier() {
     let (gate, barrier) = (&mut Gate::default(), Request::CloseEra { era: Era(1) });
     push(gate, 1, [LARGE, LARGE, barrier, Request::Flush, SMALL, Request::Ping]);

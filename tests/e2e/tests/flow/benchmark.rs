@@ -25,7 +25,7 @@ const HARDWARE: [(&str, Profile, Option<u32>); 5] = [
     ("worn 1G", Profile::WORN_SSD, Some(1000)),
 ];
 
-fn duration(test: &str) -> Option<Duration> {
+pub fn duration(test: &str) -> Option<Duration> {
     let seconds = std::env::var("HOLDFAST_SECONDS").ok().and_then(|text| text.parse().ok());
     if seconds.is_none() {
         skipped(test, "run by hand (HOLDFAST_SECONDS=10)");

@@ -54,6 +54,8 @@ pub enum Work {
     Read,
     /// A database's log: 8 KiB and `fdatasync`, followed by this pause.
     Commit(Duration),
+    /// Such commits at this interval, or back to back while they are late.
+    CommitEvery(Duration),
 }
 
 #[derive(Default)]
@@ -114,19 +116,27 @@ impl Drop for Load {
 }
 
 fn run(file: &File, size: u64, work: Work, shared: &Shared) {
-    let len = if let Work::Commit(_) = work { 8192 } else { MIB };
+    let len = if let Work::Commit(_) | Work::CommitEvery(_) = work { 8192 } else { MIB };
     let mut data = BufMut::copy_of(&vec![7; len as usize]);
+    let mut due = Instant::now();
     while !shared.stop.load(Relaxed) {
         let (offset, began) = (shared.next.fetch_add(len, Relaxed) % size, Instant::now());
         match work {
             Work::Read => file.read_exact_at(data.as_mut_slice(), offset).unwrap(),
             Work::Write => file.write_all_at(data.as_slice(), offset).unwrap(),
-            Work::Commit(pause) => {
+            Work::Commit(_) | Work::CommitEvery(_) => {
                 file.write_all_at(data.as_slice(), offset).unwrap();
                 file.sync_data().unwrap();
                 shared.latencies.lock().unwrap().push(began.elapsed());
-                thread::sleep(pause);
             }
+        }
+        match work {
+            Work::Commit(pause) => thread::sleep(pause),
+            Work::CommitEvery(interval) => {
+                due += interval;
+                thread::sleep(due.saturating_duration_since(Instant::now()));
+            }
+            Work::Read | Work::Write => {}
         }
         shared.bytes.fetch_add(len, Relaxed);
     }

@@ -52,6 +52,8 @@ pub(super) struct RegionCopy {
     known: Option<Vec<(u64, u64)>>,
     /// The number of requests in flight.
     in_flight: u32,
+    /// The offsets of the blocks that are read for [`Action::Inspect`].
+    inspected: Vec<u64>,
     is_source_damaged: bool,
     writes_to_source: bool,
 }
@@ -65,6 +67,7 @@ impl RegionCopy {
             stage: Stage::Hashing(Hashes::new(both, region.len)),
             known,
             in_flight: 0,
+            inspected: Vec::new(),
             is_source_damaged: false,
             writes_to_source: false,
         }
@@ -136,9 +139,13 @@ impl RegionCopy {
                     return Copied::Failed("data were damaged in transit".into());
                 }
                 let Region { source, target, .. } = self.region;
-                let to = if member == target { source } else { target };
-                self.writes_to_source |= to == source;
-                self.write(core, to, offset, &data, crc);
+                if !self.inspected.contains(&offset) {
+                    let to = if member == target { source } else { target };
+                    self.writes_to_source |= to == source;
+                    self.write(core, to, offset, &data, crc);
+                } else if salvage::contains_own_crc(data.as_slice()) {
+                    self.send(core, target, Request::MarkLost { offset, era: core.era() });
+                }
             }
             (Outcome::Replied(Reply::Done), Some(request), _) if request.is_change() => {
                 *copied += match request {
@@ -258,12 +265,18 @@ impl RegionCopy {
         }
 
         let mut at = offset;
-        for run in actions.chunk_by(|a, b| a == b && *a != Action::MarkLost) {
+        for run in
+            actions.chunk_by(|a, b| a == b && !matches!(a, Action::MarkLost | Action::Inspect))
+        {
             let len = run.len() as u64 * BLOCK;
             match run[0] {
                 Action::Keep => {}
                 Action::CopyBack => self.read(core, target, at, len),
                 Action::Copy(source) => self.read(core, source, at, len),
+                Action::Inspect => {
+                    self.inspected.push(at);
+                    self.send(core, target, Request::Read { offset: at, len: len as u32 });
+                }
                 Action::MarkLost => {
                     self.send(core, target, Request::MarkLost { offset: at, era: core.era() })
                 }

@@ -476,7 +476,9 @@ impl World {
                     && !background
                     && volume.engine.has_unreplicated_writes();
                 volume.eras.sent(link, seq, &request, background);
-                if matches!(request, Request::Read { .. })
+                // A resync may inspect single blocks of its target (R5).
+                if let Request::Read { len, .. } = request
+                    && !(background && u64::from(len) == types::BLOCK)
                     && let Some((replica, _)) = volume.replicas.get(&link).copied()
                 {
                     self.check_source(n, id, epoch, replica);

@@ -18,11 +18,11 @@ mod tests;
 
 use crate::family::largest_seed;
 use metadata::{
-    Attachment, Command, FoundReplica, Lifecycle, Location, Refused, Replica, ReplicaState,
-    Snapshot, SnapshotState, State,
+    Attachment, ClusterVersion, Command, FoundReplica, Lifecycle, Location, Refused, Replica,
+    ReplicaState, Snapshot, SnapshotState, State,
 };
 use std::collections::BTreeMap;
-use store::{Admin, ReplicaInfo, StoreError};
+use store::{Admin, PoolFeature, ReplicaInfo, StoreError};
 use types::plant::{Bug, planted};
 use types::{Epoch, Incarnation, NodeId, PoolId, ReplicaId, SnapshotId, VolumeId};
 
@@ -364,4 +364,10 @@ pub fn as_found(found: &ReplicaInfo) -> FoundReplica {
     let ReplicaInfo { replica, sealed, size, .. } = *found;
     let (snapshots, partly_resynced) = (found.snapshots.clone(), found.is_partly_resynced());
     FoundReplica { replica, sealed, size, snapshots, partly_resynced }
+}
+
+/// The additions to the format that pools may use in a cluster of this `version` (R33).
+pub fn features(version: ClusterVersion) -> impl Iterator<Item = PoolFeature> {
+    let all = [(ClusterVersion::INTEGRITY, PoolFeature::CopyBack)];
+    all.into_iter().filter(move |(since, _)| *since <= version).map(|(_, feature)| feature)
 }

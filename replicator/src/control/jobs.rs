@@ -49,7 +49,7 @@ async fn merges(node: &Node) -> Vec<JobReport> {
     let mut reports = Vec::new();
     for disk in node.disks.all() {
         if let Ok(stats) = disk.data.pool().await
-            && stats.redirect_extents > 0
+            && stats.merging
             && !stats.failed
         {
             let error = stats.merge_errno.map(std::io::Error::from_raw_os_error);

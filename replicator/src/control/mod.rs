@@ -38,6 +38,7 @@ mod notices;
 mod orphans;
 mod path_check;
 mod peer;
+mod pool_features;
 mod pool_growth;
 mod pool_service;
 mod pool_shutdown;

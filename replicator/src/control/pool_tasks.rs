@@ -4,7 +4,7 @@
 use super::disks::{Disk, Entry, Origin};
 use super::node::Node;
 use super::orphans::COMMAND_TIMEOUT;
-use super::{catalog, free_space, orphans, pool_growth, reconcile, reopen};
+use super::{catalog, free_space, orphans, pool_features, pool_growth, reconcile, reopen};
 use core::time::Duration;
 use metadata::{Command, PoolMode};
 use std::collections::BTreeSet;
@@ -44,6 +44,7 @@ async fn serve(node: Arc<Node>, disk: Arc<Disk>) {
         () = reconcile::run(&node, &disk) => {}
         () = catalog::run(&node, &disk) => {}
         () = orphans::run(&node, &disk) => {}
+        () = pool_features::run(&node, &disk) => {}
         () = pool_growth::run(&node, &disk) => {}
         () = free_space::watch_pool(&disk, &node.events) => {}
     }

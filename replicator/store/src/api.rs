@@ -120,6 +120,16 @@ pub enum Admin {
     SetCatalog { bytes: Vec<u8> },
     /// Atomically adds to the end of the catalog, usually without rewriting it.
     AppendCatalog { bytes: Vec<u8> },
+    /// Permanently allows an addition to the format. Releases that lack it refuse the pool afterwards, so
+    /// the caller must wait for the cluster version that has it (R33).
+    EnableFeature(PoolFeature),
+}
+
+/// An addition to the pool's format. Its value is its flag in the superblock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PoolFeature {
+    /// Thinly written redirect extents stay unmerged, and are later copied back into their bases.
+    CopyBack = 1,
 }
 
 /// An action for the caller. Actions must be started in order, but disk operations may complete in
@@ -278,10 +288,14 @@ pub struct PoolStats {
     pub ready_extents: u64,
     /// Extents that could not be zeroed. They are either retried later or permanently out of use.
     pub bad_extents: u64,
-    /// Redirect extents that have not been merged yet.
+    /// Redirect extents, whether they are due to be merged or not.
     pub redirect_extents: u64,
     /// Extents merged since the pool was opened.
     pub merged_extents: u64,
+    /// Those among them that were copied back into their bases.
+    pub copied_back_extents: u64,
+    /// Whether merges are running or due.
+    pub merging: bool,
     /// Why the disk could not be read for a merge, until a merge succeeds.
     pub merge_errno: Option<i32>,
     /// Extents with blocks that were neither written nor zeroed.

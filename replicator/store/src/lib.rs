@@ -46,7 +46,7 @@ mod store;
 
 pub use api::{
     Admin, BlockLocation, Event, FamilyInfo, Input, IoId, IoResult, MAX_SESSION_OPS, Output,
-    PoolStats, ReplicaInfo, SessionId, Usage,
+    PoolFeature, PoolStats, ReplicaInfo, SessionId, Usage,
 };
 pub use error::{OpenError, StoreError};
 pub use format::lost::{MarkerSecret, lost_block_offset};

@@ -248,6 +248,6 @@ impl Store {
 
     #[must_use]
     pub fn stats(&self) -> PoolStats {
-        self.service.stats(self.pool.stats())
+        self.service.stats(&self.pool)
     }
 }

@@ -99,6 +99,10 @@ pub enum Bug {
     ReuseBeforeUnmapped,
     /// An extent is overwritten before the record that ended its sharing is durable (R26).
     OverwriteBeforeUnshared,
+    /// Blocks are copied back into a base before the record that removed its last user is durable (R26).
+    CopyBackBeforeUnshared,
+    /// A list of differences has only the blocks of the topmost redirect extent (R19).
+    DifferencesIgnoreChain,
     /// A resync leaves out what a clone inherited or a revert changed (R19).
     ResyncIgnoresReplacedHead,
     /// Data read from disk is not verified against its checksum (R23).

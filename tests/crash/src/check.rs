@@ -13,6 +13,7 @@
 //!   (R19).
 //! - Snapshots exist and are correct (R26, see [`crate::snapshots`]).
 //! - Clones and reverts have the content of their snapshot, and no extent leaks (`clones`).
+//! - Lists of differences are complete (R19, `differences`).
 //! - New writes do not change neighboring blocks (R23).
 //!
 //! It does not cover I/O errors, corruption (see [`crate::rot`]), or the engine.
@@ -28,7 +29,7 @@ use kit::content::{BLOCK, Block, Content, SECTOR, SECTORS, block_bytes, read_sec
 use kit::ids::replica;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
-use store::SessionId;
+use store::{ReplicaInfo, SessionId};
 use types::{Buf, Era, EraStamp, REGION, crc32c};
 use wire::{Reply, Request, SealInfo, WireError};
 
@@ -101,6 +102,11 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
             (content, _) => content?,
         };
         check_intents(&mut opened, model, volume, session, &info, &content)?;
+        let is_related = |other: &&ReplicaInfo| {
+            other.replica == found.replica || found.family.is_some() && other.family == found.family
+        };
+        let relatives: Vec<_> = there.iter().filter(is_related).collect();
+        crate::differences::check(&mut opened, session, volume, &relatives)?;
         let content = content.into_values().collect();
         seen.push(Seen { n, origin: volume.origin, info, sealed, content, snapshots });
     }

@@ -37,8 +37,20 @@ impl Work {
     }
 
     pub(crate) fn clone_snapshot(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
-        let Some((snapshot, mut blocks)) = self.any_snapshot(at) else { return };
-        let Some((n, op)) = self.creating() else { return };
+        // Without the snapshot, the heads inherit extents from each other.
+        if self.create_clone(at, cut).is_some() && self.rng.one_in(2) {
+            self.drop_snapshot(at, cut);
+        }
+    }
+
+    /// Adds a clone of any snapshot of the volume, and returns that snapshot.
+    pub(crate) fn create_clone(
+        &mut self,
+        at: usize,
+        cut: &mut dyn FnMut(&Disk, &Model),
+    ) -> Option<SnapshotId> {
+        let (snapshot, mut blocks) = self.any_snapshot(at)?;
+        let (n, op) = self.creating()?;
         blocks.resize_with(blocks.len() + self.rng.index(2) * 20, Block::default);
         let (source, size) = (&self.model.volumes[at], blocks.len() as u64 * BLOCK);
         let (volume, incarnation) = (volume(n), incarnation(n));
@@ -53,10 +65,7 @@ impl Work {
         let clone = Volume::new(n, blocks.len(), &mut self.rng).inheriting(source.origin, blocks);
         self.model.volumes.push(clone);
         self.step(Input::Admin { op, admin }, cut);
-        // Without the snapshot, the heads inherit extents from each other.
-        if self.rng.one_in(2) {
-            self.drop_snapshot(at, cut);
-        }
+        Some(snapshot)
     }
 
     /// Writes to extents right after the deletion of the snapshot that shared them. Random actions rarely do.

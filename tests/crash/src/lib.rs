@@ -14,11 +14,13 @@ pub mod catalog;
 pub mod check;
 mod clones;
 pub mod cut;
+mod differences;
 pub mod disk;
 #[cfg(feature = "raft-log")]
 pub mod files;
 mod growth;
 pub mod image;
+pub mod mix;
 pub mod model;
 pub mod observed;
 mod opened;

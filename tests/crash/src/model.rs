@@ -170,6 +170,7 @@ pub struct Model {
     stamps: Vec<EraStamp>,
     snapshots: u64,
     pub reverts: u64,
+    pub rebuilds: u64,
 }
 
 impl Model {
@@ -177,6 +178,10 @@ impl Model {
     pub fn number(&mut self, stamp: EraStamp) -> u64 {
         self.stamps.push(stamp);
         self.stamps.len() as u64
+    }
+
+    pub(crate) fn count_rebuild(&mut self) {
+        self.rebuilds += 1;
     }
 
     /// The number of a new snapshot.

@@ -24,10 +24,11 @@ use wire::{Reply, Request, WireError};
 
 use crate::disk::{BlockData, Disk, Lie};
 use crate::image::Image;
+use crate::mix::Mix;
 use crate::model::{Lifecycle, Model};
 use crate::opened::Opened;
 use crate::run::formatted;
-use crate::workload::{Mix, Work};
+use crate::workload::Work;
 
 /// The outcomes of injected faults.
 #[derive(Clone, Debug, Default)]
@@ -317,7 +318,13 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
         Err(error) => panic!("{error}"),
     };
     disk = Disk::of(image.flatten(), Lie::Honest);
-    let mix = Mix { no_zero: rng.one_in(2), bias: rng.below(5), max_completions: 4, grows: false };
+    let mix = Mix {
+        no_zero: rng.one_in(2),
+        bias: rng.below(5),
+        max_completions: 4,
+        grows: false,
+        copies_back: true,
+    };
     let mut work = Work::new(disk, store, Model::default(), rng.fork(), mix);
     let nothing: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
     for _ in 0..100 {

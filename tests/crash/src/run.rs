@@ -5,9 +5,10 @@ use crate::cut::{Choice, Cut};
 use crate::disk::{Disk, Lie, fill};
 use crate::growth::nearly_full;
 use crate::image::{Image, Step};
+use crate::mix::Mix;
 use crate::model::Model;
 use crate::observed::Observed;
-use crate::workload::{Mix, Work};
+use crate::workload::Work;
 use kit::Rng;
 use kit::ids::{CLUSTER, POOL};
 use std::collections::BTreeMap;
@@ -56,6 +57,9 @@ pub struct Tally {
     pub growths: u64,
     pub clones: u64,
     pub reverts: u64,
+    /// Replicas that were seeded and then copied by differences.
+    pub rebuilds: u64,
+    pub copy_backs: u64,
     /// Reproduction details for each failure.
     pub losses: Vec<String>,
 }
@@ -74,6 +78,8 @@ impl Tally {
         self.growths += other.growths;
         self.clones += other.clones;
         self.reverts += other.reverts;
+        self.rebuilds += other.rebuilds;
+        self.copy_backs += other.copy_backs;
         self.losses.extend(other.losses);
     }
 }
@@ -292,9 +298,14 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
     let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
     let mix = Mix {
         no_zero: rng.one_in(2),
-        bias: rng.below(5).max(if seed.is_multiple_of(8) { 5 } else { 0 }),
+        bias: rng.below(5).max(match seed % 8 {
+            0 => 5,
+            2 | 5 => 6,
+            _ => 0,
+        }),
         max_completions: 1 + rng.below(6),
         grows: seed % 3 == 1,
+        copies_back: seed % 4 != 3,
     };
     let tally = Tally::default();
     let mut cuts = Cuts { seed, boot: 1, plan, rng: rng.fork(), tally };
@@ -317,10 +328,13 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         };
         let mut work = Work::new(disk, store, model, rng.fork(), mix);
         let actions = plan.actions / 4 + work.rng.below(plan.actions * 3 / 4);
+        // Rotations and rebuilds take many steps each.
+        let actions = if mix.bias == 6 { actions / 2 } else { actions };
         for action in 0..actions {
-            let size = work.stats().size;
+            let before = work.stats();
             work.act(&mut |disk, model| cuts.at(disk, model));
-            cuts.tally.growths += u64::from(work.stats().size > size);
+            cuts.tally.growths += u64::from(work.stats().size > before.size);
+            cuts.tally.copy_backs += work.stats().copied_back_extents - before.copied_back_extents;
             cuts.tally.redirected += u64::from(work.stats().redirect_extents > 0);
             cuts.tally.sparse += u64::from(work.stats().sparse_extents > 0);
             if let Some(what) = work.stuck() {
@@ -362,5 +376,6 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
     }
     cuts.tally.clones = model.volumes.iter().filter(|it| it.origin != it.n).count() as u64;
     cuts.tally.reverts = model.reverts;
+    cuts.tally.rebuilds = model.rebuilds;
     cuts.tally
 }

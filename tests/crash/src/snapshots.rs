@@ -67,11 +67,23 @@ impl Work {
         self.send(at, Request::Snapshot { snapshot: id, size }, pending, cut);
     }
 
+    /// Takes a snapshot, or drops one if there are enough, and lets the copy-backs begin at once.
+    pub(crate) fn rotate_snapshots(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+        if self.drain(at, cut) && self.model.volumes[at].session.is_some() {
+            self.snapshot(at, cut);
+            for _ in 0..4 {
+                self.pass(cut);
+            }
+        }
+    }
+
     pub(crate) fn drop_snapshot(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &mut self.model.volumes[at];
         let n = volume.n;
         let taken = |snapshot: &&mut Snapshot| snapshot.state == SnapshotState::Taken;
-        let Some(chosen) = volume.snapshots.iter_mut().find(taken) else { return };
+        // Dropping one in the middle joins two redirect extents.
+        let skipped = usize::from(volume.snapshots.len() == SNAPSHOTS && self.rng.one_in(3));
+        let Some(chosen) = volume.snapshots.iter_mut().skip(skipped).find(taken) else { return };
         chosen.state = SnapshotState::Dropping;
         let snapshot = chosen.id;
         let op = self.dropping(n, snapshot);

@@ -13,12 +13,15 @@ use types::{Buf, BufMut, Epoch, Era, EraStamp, Instant, REGION, SnapshotId, crc3
 use wire::{Reply, Request, Role, WireError};
 
 use crate::disk::Disk;
+use crate::mix::Mix;
 use crate::model::{Lifecycle, Model, Volume};
 
 /// Maximum number of volumes, apart from one more clone.
 const VOLUMES: usize = 3;
 /// The device cannot zero a range by itself.
 const EOPNOTSUPP: i32 = 95;
+/// The number of every operation that enables a feature.
+const ENABLING: u64 = 0;
 
 #[derive(Debug)]
 pub(crate) enum Pending {
@@ -27,6 +30,7 @@ pub(crate) enum Pending {
     Flush { last: Vec<u64>, closes_era: Option<EraStamp>, close: bool },
     Read,
     Revert,
+    Differences,
     MarkIntent { region: u32, stamp: EraStamp },
     Snapshot { id: SnapshotId, last: Vec<u64>, aborted: bool },
 }
@@ -39,24 +43,13 @@ enum DiskOp {
     Refused,
 }
 
-/// The workload parameters of a seed.
-#[derive(Clone, Copy, Debug)]
-pub struct Mix {
-    /// The device cannot zero ranges.
-    pub no_zero: bool,
-    /// Favors eras (1), no flushes or eras (2), filling the log (3), snapshots (4), or ends of sharing (5).
-    pub bias: u64,
-    /// Maximum number of completions per action.
-    pub max_completions: u64,
-    /// The device is enlarged whenever the pool is nearly full.
-    pub grows: bool,
-}
-
 /// A store with a running workload.
 pub struct Work {
     pub disk: Disk,
     pub model: Model,
     pub rng: Rng,
+    /// The last reply to [`Request::Differences`].
+    pub(crate) differences: Vec<(u32, u64)>,
     mix: Mix,
     store: Store,
     now: Instant,
@@ -84,6 +77,7 @@ impl Work {
             disk,
             model,
             rng,
+            differences: Vec::new(),
             mix,
             store,
             now: Instant(1),
@@ -179,6 +173,7 @@ impl Work {
                     self.replied(session, seq, reply);
                     continue;
                 }
+                Output::AdminDone { op: ENABLING, result: Ok(()) } => continue,
                 Output::AdminDone { op, result } => {
                     assert_eq!(result, Ok(()));
                     changed = true;
@@ -299,6 +294,7 @@ impl Work {
                 }
             }
             (Pending::Revert, Reply::Done) => volume.end_revert(),
+            (Pending::Differences, Reply::Dirty { regions, .. }) => self.differences = regions,
             (Pending::Read, Reply::Data { .. }) => {}
             (Pending::MarkIntent { region, stamp }, Reply::Done) => volume.marked(region, stamp),
             (
@@ -350,6 +346,10 @@ impl Work {
             self.growing = Some(op);
             self.step(Input::Admin { op, admin }, cut);
         }
+        if self.mix.copies_back && self.rng.one_in(20) {
+            let admin = Admin::EnableFeature(store::PoolFeature::CopyBack);
+            self.step(Input::Admin { op: ENABLING, admin }, cut);
+        }
         if self.rng.one_in(25) {
             let (op, (number, admin)) = (self.unique(), self.model.catalogs.send());
             self.catalogs.insert(op, number);
@@ -375,9 +375,7 @@ impl Work {
     pub fn quiesce(&mut self, closes_era: bool) {
         let cut: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
         for _ in 0..64 {
-            while !self.in_flight.is_empty() {
-                self.complete(0, cut);
-            }
+            self.complete_all(cut);
             self.pass(cut);
             let idle = self.pending.is_empty() && self.in_flight.is_empty() && !self.tick_due;
             let volumes = &self.model.volumes;
@@ -395,6 +393,10 @@ impl Work {
                 self.close_era(at, cut);
             }
         }
+        self.complete_all(cut);
+    }
+
+    pub(crate) fn complete_all(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         while !self.in_flight.is_empty() {
             self.complete(0, cut);
         }
@@ -439,6 +441,7 @@ impl Work {
         }
         if !volume.snapshots.is_empty() {
             match self.rng.below(40) {
+                4..14 if count <= VOLUMES && self.mix.bias == 6 => return self.rebuild(at, cut),
                 0..3 if count <= VOLUMES => return self.clone_snapshot(at, cut),
                 3 => return self.revert(at, cut),
                 _ => {}
@@ -452,6 +455,7 @@ impl Work {
             3 if dice < 40 => 80 + dice % 20,
             4 if (70..86).contains(&dice) => 97 + dice % 3,
             5 if (60..86).contains(&dice) => return self.unshare(at, cut),
+            6 if (60..80).contains(&dice) => return self.rotate_snapshots(at, cut),
             _ => dice,
         };
         match dice {
@@ -481,7 +485,7 @@ impl Work {
         }
     }
 
-    fn pass(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
+    pub(crate) fn pass(&mut self, cut: &mut dyn FnMut(&Disk, &Model)) {
         self.now = self.now.after(std::time::Duration::from_millis(700));
         self.step(Input::Tick, cut);
     }
@@ -539,7 +543,7 @@ impl Work {
         self.step(Input::Admin { op, admin }, cut);
     }
 
-    fn attach(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+    pub(crate) fn attach(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let n = self.model.volumes[at].n;
         self.forget(n);
         self.model.volumes[at].epoch += 1;
@@ -585,6 +589,16 @@ impl Work {
     pub(crate) fn write(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let (longest, anywhere) = if self.rng.one_in(12) { (200, true) } else { (4, false) };
         let Some((first, count)) = self.range(at, longest, anywhere) else { return };
+        self.write_blocks(at, first, count, cut);
+    }
+
+    pub(crate) fn write_blocks(
+        &mut self,
+        at: usize,
+        first: usize,
+        count: usize,
+        cut: &mut dyn FnMut(&Disk, &Model),
+    ) {
         let (id, era) = self.begin(at, first, count, false);
         let n = self.model.volumes[at].origin;
         let mut data = BufMut::with_len(count * BLOCK as usize);
@@ -627,7 +641,7 @@ impl Work {
         self.send(at, request, Pending::Read, cut);
     }
 
-    fn close_era(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
+    pub(crate) fn close_era(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {
         let volume = &mut self.model.volumes[at];
         if volume.busy() {
             return;

@@ -8,12 +8,17 @@ use types::plant::{Bug, plant};
 #[test]
 fn bugs_with_a_short_window_are_found() {
     let plan = Plan { boots: 1, ..Plan::DEFAULT };
-    // Every eighth seed favors ends of sharing.
-    for (bug, step) in [(Bug::OverwriteBeforeUnshared, 8), (Bug::ReuseBeforeUnmapped, 1)] {
+    // Every eighth seed favors ends of sharing, and two in eight favor copy-backs and rebuilds.
+    for (bug, first, step) in [
+        (Bug::DifferencesIgnoreChain, 2, 8),
+        (Bug::CopyBackBeforeUnshared, 10, 8),
+        (Bug::OverwriteBeforeUnshared, 8, 8),
+        (Bug::ReuseBeforeUnmapped, 1, 1),
+    ] {
         plant(Some(bug));
         // A planted bug may make the store panic, which also counts as detection.
-        let found = (1..=100)
-            .map(|n| n * step)
+        let found = (0..100)
+            .map(|n| first + n * step)
             .find_map(|seed| Some((seed, run(seed, plan).losses.pop()?)));
         plant(None);
         let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} was planted but not detected"));

@@ -35,6 +35,7 @@ fn nothing_is_lost_whatever_survives_a_cut() {
     });
     let total = total.into_inner().unwrap();
     println!("{} images, {} prefixes", total.images, total.prefixes);
+    println!("{} copy-backs, {} rebuilds", total.copy_backs, total.rebuilds);
     assert!(total.losses.is_empty(), "{}", total.losses.join("\n"));
     for (reached, corner) in [
         (total.exhaustive, "a moment of which every subset was tried"),
@@ -44,6 +45,8 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.redirected, "a redirect extent"),
         (total.sparse, "a sparse extent"),
         (total.clones, "a clone"),
+        (total.rebuilds, "a rebuild from a seed"),
+        (total.copy_backs, "a copy-back"),
         (total.reverts, "a revert"),
         (total.growths, "a growth of the pool"),
     ] {

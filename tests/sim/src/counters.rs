@@ -29,6 +29,8 @@ pub enum Counter {
     Restores,
     /// Replicas that were added as clones of another volume.
     Seeds,
+    /// Redirect extents that were copied back into their bases.
+    CopyBacks,
     /// Reverts after which the volume was held to its snapshot.
     Reverts,
     /// Pools that were rolled back to an older image.

@@ -42,6 +42,8 @@ pub struct Driver<'a> {
     unanswered: usize,
     /// The store has asked for another step at once.
     tick_due: bool,
+    /// Such steps are withheld, so that later requests overlap with a cleanup.
+    pub(crate) withholds_ticks: bool,
 }
 
 impl<'a> Driver<'a> {
@@ -65,6 +67,7 @@ impl<'a> Driver<'a> {
             now: Instant(0),
             unanswered: 0,
             tick_due: false,
+            withholds_ticks: false,
         };
         this.run([Input::Tick])?;
         this.now = this.now.after(LEASE);
@@ -143,7 +146,7 @@ impl<'a> Driver<'a> {
             for output in out.drain(..) {
                 inputs.extend(self.perform(output)?);
             }
-            if inputs.is_empty() && std::mem::take(&mut self.tick_due) {
+            if inputs.is_empty() && !self.withholds_ticks && std::mem::take(&mut self.tick_due) {
                 inputs.push_back(Input::Tick);
             }
         }

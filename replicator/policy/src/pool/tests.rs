@@ -253,3 +253,9 @@ fn a_disk_error_is_not_reported_as_the_result_of_a_task() {
         assert_eq!(task.report(&failed), Report::NotDone);
     }
 }
+
+#[test]
+fn pools_get_no_feature_while_a_rollback_to_0_3_0_is_possible() {
+    assert_eq!(features(ClusterVersion::BACKUPS).count(), 0);
+    assert!(features(ClusterVersion::INTEGRITY).eq([PoolFeature::CopyBack]));
+}

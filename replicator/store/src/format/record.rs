@@ -68,6 +68,9 @@ pub(crate) enum Change {
     Confirmed { first: LogicalBlock, count: u32 },
     /// A redirect or sparse extent durably holds all its blocks, and becomes an ordinary extent.
     Merged { logical: LogicalExtent, physical: PhysicalExtent },
+    /// The base of a redirect extent durably holds that extent's blocks, and takes its place. Needs
+    /// [`crate::PoolFeature::CopyBack`].
+    CopiedBack { logical: LogicalExtent, physical: PhysicalExtent },
 }
 
 impl Change {
@@ -120,6 +123,7 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::MapSparse { .. } => 21,
         Change::Redirected { .. } => 22,
         Change::Confirmed { .. } => 23,
+        Change::CopiedBack { .. } => 32,
     };
     let mut out = Writer(records);
     out.u8(kind);
@@ -163,7 +167,8 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Map { logical, physical }
         | Change::MapRedirect { logical, physical }
         | Change::MapSparse { logical, physical }
-        | Change::Merged { logical, physical } => {
+        | Change::Merged { logical, physical }
+        | Change::CopiedBack { logical, physical } => {
             out.u32(logical.0);
             out.u32(physical.0);
         }
@@ -241,6 +246,10 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
             fingerprints: (0..=from.u8()?).map(|_| from.fingerprint()).collect::<Option<_>>()?,
         },
         23 => Change::Confirmed { first: from.block()?, count: from.u32()? },
+        32 => Change::CopiedBack {
+            logical: LogicalExtent(from.u32()?),
+            physical: PhysicalExtent(from.u32()?),
+        },
         _ => return None,
     };
     *records = from.0;

@@ -19,6 +19,23 @@ impl Bitmap {
         *word = if present { *word | bit } else { *word & !bit };
     }
 
+    /// Adds the blocks of `other`.
+    pub(crate) fn add(&mut self, other: Self) {
+        for (word, more) in self.0.iter_mut().zip(other.0) {
+            *word |= more;
+        }
+    }
+
+    /// The number of present blocks.
+    pub(crate) fn count(self) -> usize {
+        self.0.iter().map(|word| word.count_ones() as usize).sum()
+    }
+
+    /// The present blocks, ascending.
+    pub(crate) fn blocks(self) -> impl Iterator<Item = usize> {
+        (0..=u8::MAX).filter(move |block| self.has(*block)).map(usize::from)
+    }
+
     /// The absent blocks among the first `blocks`, ascending.
     pub(crate) fn holes(self, blocks: usize) -> impl Iterator<Item = usize> {
         (0..blocks).filter(move |block| !self.has(*block as u8))

@@ -16,7 +16,7 @@ use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
 /// The bits of [`Superblock::features`] that this build knows. docs/formats.md lists them.
-const KNOWN_FEATURES: u64 = 0;
+const KNOWN_FEATURES: u64 = 1;
 
 /// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]

@@ -38,9 +38,23 @@ impl Pool {
         if self.state().needs_cleanup() {
             out.push(Output::Timer(self.now));
         }
-        if !self.state().is_freeing() {
+    }
+
+    /// Whether more extents are about to be freed, so that a request waits instead of being refused.
+    pub(super) fn is_freeing(&self) -> bool {
+        self.state().is_freeing() || self.expects_merges || !self.wasteful.is_empty()
+    }
+
+    /// Sets whether merges are about to free extents. Returns true if requests have waited for space in
+    /// vain, which [`Self::next_served`] then returns.
+    #[inline]
+    pub(crate) fn expect_merges(&mut self, expected: bool) -> bool {
+        self.expects_merges = expected;
+        let has_ended = self.space.has_postponed() && !self.is_freeing();
+        if has_ended {
             self.space.retry_postponed();
         }
+        has_ended
     }
 
     /// The logical extents in which a merge has come to free an extent since the last call.

@@ -81,7 +81,17 @@ impl Pool {
             let fingerprints = run.iter().map(|(_, fingerprint)| *fingerprint).collect();
             self.commit(index, &Change::Redirected { first: run[0].0, fingerprints });
             run.iter().for_each(|(block, _)| self.redirected.begin((index, *block)));
+            let state = self.state();
+            let logical = run[0].0.logical;
+            if state.versions(index).family().is_dense(logical, state.layout().extent_blocks()) {
+                self.dense.push((state[index].family(), logical));
+            }
         }
+    }
+
+    /// The logical extents that writes have left [dense](crate::state::Family::is_dense) since the last call.
+    pub(crate) fn take_dense(&mut self) -> Vec<FamilyExtent> {
+        std::mem::take(&mut self.dense)
     }
 
     /// Confirms the redirected blocks that the last sync made durable. These records precede the
@@ -121,23 +131,29 @@ impl Pool {
         writers.any(|replica| replica.family() == family)
     }
 
-    /// Reads `span` without verification, to merge the base `from`.
-    pub(crate) fn read_base(
+    /// Reads `span` without verification, for a merge that copies from the extent `from`.
+    pub(crate) fn read_source(
         &mut self,
         extent: FamilyExtent,
         from: PhysicalExtent,
         span: (u64, u64),
         out: &mut Vec<Output>,
     ) {
-        let (purpose, base) = (Purpose::Merge(extent), self.state().layout().span(from));
-        reads::begin(purpose, span, base, &mut self.checksums, &mut self.space, &mut self.ios, out);
+        let whole = self.state().layout().span(from);
+        let purpose = Purpose::Merge(extent);
+        reads::begin(
+            purpose,
+            span,
+            whole,
+            &mut self.checksums,
+            &mut self.space,
+            &mut self.ios,
+            out,
+        );
     }
 
     /// Writes into holes of `redirect`, starting at byte `within`. If it has a base, a read of that
     /// must have completed in this step.
-    ///
-    /// The blocks get the checksums of the base rather than those of `data`, so that corruption in
-    /// the base stays detectable.
     pub(crate) fn fill(
         &mut self,
         extent: FamilyExtent,
@@ -145,7 +161,7 @@ impl Pool {
         within: u64,
         data: Buf,
     ) -> Output {
-        let (layout, to) = (*self.state().layout(), redirect.physical);
+        let layout = *self.state().layout();
         let mut words = match redirect.base {
             Some(base) => {
                 self.checksums.words(layout.span(base), None).map(|(word, _)| word).collect()
@@ -156,11 +172,39 @@ impl Pool {
         {
             present.holes(words.len()).for_each(|hole| words[hole] = ZEROS_CRC);
         }
+        self.write_copy(extent, (redirect.base, redirect.physical), &words, within, data)
+    }
+
+    /// Writes blocks of the redirect extent `from` into its `base`, starting at byte `within`. A read of
+    /// `from` must have completed in this step.
+    pub(crate) fn copy_back(
+        &mut self,
+        extent: FamilyExtent,
+        (from, base): (PhysicalExtent, PhysicalExtent),
+        within: u64,
+        data: Buf,
+    ) -> Output {
+        let span = self.state().layout().span(from);
+        let words: Vec<u32> = self.checksums.words(span, None).map(|(word, _)| word).collect();
+        self.write_copy(extent, (Some(from), base), &words, within, data)
+    }
+
+    /// The blocks get their checksums from `words`, those of the whole source, rather than from `data`.
+    /// Corruption in the source therefore stays detectable.
+    fn write_copy(
+        &mut self,
+        extent: FamilyExtent,
+        (from, to): (Option<PhysicalExtent>, PhysicalExtent),
+        words: &[u32],
+        within: u64,
+        data: Buf,
+    ) -> Output {
+        let layout = *self.state().layout();
         let span = (layout.extent_offset(to) + within, data.len() as u64);
         let words = &words[(within / BLOCK) as usize..];
         self.checksums.set(Owner::Merges, span, words.iter().copied());
-        if let Some(base) = redirect.base {
-            let from = layout.extent_offset(base) + within;
+        if let Some(from) = from {
+            let from = layout.extent_offset(from) + within;
             self.checksums.carry_damage(from, span.0, data.as_slice(), words);
         }
         self.space.pin(layout.span(to));

@@ -51,7 +51,7 @@ pub(crate) use self::space::{Claim, Demand, Grant};
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
 use self::writeback::{Job, Writeback};
-use crate::api::{IoId, IoResult, Output, PoolStats};
+use crate::api::{IoId, IoResult, Output, PoolFeature, PoolStats};
 use crate::format::checksum_page::known;
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, Version};
@@ -87,6 +87,10 @@ pub(crate) struct Pool {
     cleanup_work: usize,
     /// See [`crate::state::Released::wasteful`].
     wasteful: Vec<FamilyExtent>,
+    /// See [`Self::take_dense`].
+    dense: Vec<FamilyExtent>,
+    /// See [`Self::expect_merges`].
+    expects_merges: bool,
 }
 
 /// Construction and queries.
@@ -120,6 +124,8 @@ impl Pool {
             ios: InFlight::default(),
             cleanup_work: CLEANUP_WORK,
             wasteful: Vec::new(),
+            dense: Vec::new(),
+            expects_merges: false,
         }
     }
 
@@ -215,6 +221,11 @@ impl Pool {
         out: &mut Vec<Output>,
     ) {
         out.extend(self.catalog.submit(op, bytes, append, &mut self.ios));
+    }
+
+    /// Starts [`crate::Admin::EnableFeature`].
+    pub(crate) fn enable(&mut self, op: u64, feature: PoolFeature, out: &mut Vec<Output>) {
+        self.journal.enable(op, feature, out);
     }
 
     /// Starts [`crate::Admin::Grow`].
@@ -337,7 +348,7 @@ impl Pool {
 impl Pool {
     /// Requests extents. A request that has to wait is later returned by [`Self::next_served`].
     pub(crate) fn claim(&mut self, claim: Claim, out: &mut Vec<Output>) -> Grant {
-        self.space.claim(claim, self.journal.state(), self.now, out)
+        self.space.claim(claim, self.journal.state(), self.is_freeing(), self.now, out)
     }
 
     /// Allocates a physical extent for each of these logical extents that is unmapped or shared.

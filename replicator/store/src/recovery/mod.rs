@@ -171,6 +171,23 @@ fn activate(
     write_superblocks(disk, superblock, &superblock.layout.superblocks())
 }
 
+/// Writes a checkpoint with a new generation to the inactive area, and makes that area active.
+fn switch_area(
+    disk: &mut dyn PoolDisk,
+    superblock: &mut Superblock,
+    state: &PoolState,
+    areas: &mut Areas,
+    first: Lsn,
+) -> Result<(), OpenError> {
+    // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
+    // reservation: until the superblock points to it, only this checkpoint carries it.
+    superblock.sequence += 1;
+    superblock.area = superblock.area.other();
+    superblock.generation = Generation(superblock.reserved.0 + 1);
+    superblock.reserved = superblock.generation;
+    activate(disk, superblock, state, areas, first)
+}
+
 fn write_superblocks(
     disk: &mut dyn PoolDisk,
     superblock: &Superblock,
@@ -217,29 +234,26 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
         write_label(disk, superblock.pool)?;
     }
     let mut areas = Areas::default();
-    // Resolving unconfirmed blocks changes the state without a record.
-    if state.families().all(|(_, family)| family.unconfirmed().next().is_none()) {
-        areas.recovered(superblock.area, body, records);
-    }
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
-    replay::unconfirmed(disk, superblock.secret, &mut state)?;
+    let confirmations = replay::unconfirmed(disk, superblock.secret, &mut state)?;
     while state.needs_cleanup() {
         state.clean_up(usize::MAX, &mut Released::default());
     }
 
-    // Generation `reserved` may have left log blocks behind, so use the next one. It needs no
-    // reservation: until the superblock points to it, only this checkpoint carries it.
-    let area = superblock.area.other();
-    let generation = Generation(superblock.reserved.0 + 1);
-    superblock.sequence += 1;
-    superblock.area = area;
-    superblock.generation = generation;
-    superblock.reserved = generation;
-    let checksums = ChecksumTable::new(&superblock, &state, options.checksum_cache);
-    let unverified = Unverified::new(&state, superblock.shutdown);
-    superblock.shutdown = Shutdown::Unclean;
-    activate(disk, &superblock, &state, &mut areas, next)?;
+    let shutdown = std::mem::replace(&mut superblock.shutdown, Shutdown::Unclean);
+    // Both areas must be able to take further records, because an image cannot be written during a sweep
+    // without a long pause. If no records lead from the old checkpoint to the state, it is replaced too.
+    match confirmations {
+        Some(confirmations) => {
+            areas.recovered(superblock.area, body, [records, confirmations].concat())
+        }
+        None => switch_area(disk, &mut superblock, &state, &mut areas, next)?,
+    }
+    switch_area(disk, &mut superblock, &state, &mut areas, next)?;
+    let checksums =
+        ChecksumTable::new(&Superblock { shutdown, ..superblock }, &state, options.checksum_cache);
+    let unverified = Unverified::new(&state, shutdown);
     let catalog = catalog::recover(disk, layout)?;
     Ok(Pool::new(
         Journal::new(superblock, state, areas, next),

@@ -110,11 +110,14 @@ pub(super) fn log(
 ///
 /// An unreadable block may have been flushed, or may hold a previous owner's data (R23), so it is
 /// marked as lost.
+///
+/// Returns the encoded records that have the same effect, or `None` if a block has become a hole.
 pub(super) fn unconfirmed(
     disk: &mut dyn PoolDisk,
     secret: MarkerSecret,
     state: &mut PoolState,
-) -> Result<(), OpenError> {
+) -> Result<Option<Vec<u8>>, OpenError> {
+    let mut confirmations = Some(Vec::new());
     let mut blocks = Vec::new();
     for (_, family) in state.families() {
         for (index, block, physical, fingerprint) in family.unconfirmed() {
@@ -145,9 +148,18 @@ pub(super) fn unconfirmed(
                 }
             };
             state.resolve(index, block, present);
+            if !present {
+                confirmations = None;
+            } else if let Some(records) = &mut confirmations {
+                record::encode(
+                    index,
+                    &record::Change::Confirmed { first: block, count: 1 },
+                    records,
+                );
+            }
         }
     }
-    Ok(())
+    Ok(confirmations)
 }
 
 fn replay_block(mut records: &[u8], state: &mut PoolState) -> Result<(), String> {

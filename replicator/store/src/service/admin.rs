@@ -33,6 +33,7 @@ pub(super) fn run(
             &Admin::Grow { size, preallocated } => {
                 return pool.grow(GrowRequest { op, size: size - size % BLOCK, preallocated });
             }
+            &Admin::EnableFeature(feature) => return pool.enable(op, feature, out),
             _ => pool.journal().last(),
         },
         Ok(Some((index, change))) => {
@@ -61,7 +62,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     let find = |replica| pool.journal().find(replica);
     match *admin {
         Admin::SetCatalog { .. } | Admin::AppendCatalog { .. } | Admin::Grow { .. } => Ok(None),
-        Admin::WriteBack | Admin::Shutdown => Ok(None),
+        Admin::WriteBack | Admin::Shutdown | Admin::EnableFeature(_) => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size, None)
         }

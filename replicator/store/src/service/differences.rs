@@ -1,5 +1,6 @@
 //! Lists the chunks in which two versions of a replica may differ, from their extent maps alone (R19).
 
+use types::plant::{Bug, planted};
 use types::{BLOCK, REGION, SnapshotId, dirty_chunks};
 use wire::{Reply, WireError};
 
@@ -77,7 +78,9 @@ fn changed_chunks(
         return 0;
     }
     let redirect = here.and_then(|physical| versions.family().redirect(logical, physical));
-    let Some(redirect) = redirect.filter(|redirect| redirect.base == in_base) else {
+    let redirect = redirect
+        .filter(|redirect| redirect.base == in_base || planted(Bug::DifferencesIgnoreChain));
+    let Some(redirect) = redirect else {
         return dirty_chunks(region, &(start..end));
     };
     // Its holes are read from the base.

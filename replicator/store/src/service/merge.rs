@@ -14,25 +14,35 @@
 //!
 //! Merging a sparse extent fills its holes with zeros. That happens only if the pool has too many,
 //! or if a writer had to wait in it (docs/decisions/0070-sparse-extents.md).
+//!
+//! A *copy-back* is a merge in the other direction (docs/decisions/0102-thin-extents-are-copied-back.md):
+//!
+//! ```text
+//! wait ──▶ read the extent's blocks ──▶ write them to the base ──▶ write-back and sync ──▶ log `CopiedBack`
+//! ```
+//!
+//! It overwrites only blocks that the redirect extent hides, so it can be aborted at any point too. It first
+//! waits until no crash can bring back another user of the base, and until their reads have ended.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use types::{BLOCK, Buf, BufMut, Instant};
+use types::plant::{Bug, planted};
+use types::{BLOCK, Buf, BufMut, Instant, REGION};
 use wire::{Reply, WireError};
 
+use super::backlog::{Backlog, Direction, Goal, is_too_sparse};
 use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{FamilyIndex, LogicalExtent, MAX_SPARSE, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::relocate;
-use crate::pool::{Demand, EIO, FamilyExtent, Pool};
+use crate::format::record::Change;
+use crate::pool::{Demand, EIO, FamilyExtent, Pool, RecordSeq};
 use crate::slab::Key;
 use crate::state::{Family, RedirectExtent};
 
-/// The number of merges in a round. They share one sync.
-const ROUND: usize = 8;
 /// The longest delay between rounds. It also applies before the first round, since writes may still
 /// fill the holes, and after a failed round.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -46,12 +56,25 @@ const URGENT_DELAY_FACTOR: u32 = 3;
 struct Merge {
     /// `None` if the merge was aborted, and only waits for its I/O.
     physical: Option<PhysicalExtent>,
+    direction: Direction,
     stage: Stage,
+}
+
+impl Merge {
+    /// The redirect extent, unless the merge was aborted or has become impossible.
+    fn find(&self, pool: &Pool, (index, logical): FamilyExtent) -> Option<RedirectExtent> {
+        let family = pool.state().family(index)?;
+        let redirect = family.redirect(logical, self.physical?)?;
+        (self.direction == Direction::Forward || family.can_copy_back(&redirect))
+            .then_some(redirect)
+    }
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// Reading the base; block by block if it could not be read as a whole.
+    /// A copy-back waits for [`Merges::record`] and [`Merges::readers`].
+    Waiting,
+    /// Reading the source; block by block if it could not be read as a whole.
     Reading(Option<Salvage>),
     Filling {
         writes: u32,
@@ -78,30 +101,20 @@ pub(super) struct Merges {
     pace: Pace,
     /// Data was read or written since the last round ended.
     in_use: bool,
-    /// Extents to merge first.
-    urgent: BTreeSet<FamilyExtent>,
+    backlog: Backlog,
+    /// The newest record when the round's copy-backs were chosen.
+    record: RecordSeq,
+    /// The reads and repairs that were in flight then.
+    readers: Vec<Key>,
     /// Requests that wait because the pool has reached its limit of redirect or sparse extents.
     over_limit: Vec<Key>,
     /// Requests that wait because holes are being filled.
     blocked: Vec<Key>,
     woken: VecDeque<Key>,
     merged: u64,
+    copied_back: u64,
     /// See [`PoolStats::merge_errno`].
     errno: Option<i32>,
-}
-
-/// The redirect extent, unless it was freed or merged.
-fn find(
-    pool: &Pool,
-    (index, logical): FamilyExtent,
-    physical: Option<PhysicalExtent>,
-) -> Option<RedirectExtent> {
-    pool.state().family(index)?.redirect(logical, physical?)
-}
-
-/// See [`Family::next_to_merge`].
-fn next(pool: &Pool, (index, logical): FamilyExtent) -> Option<RedirectExtent> {
-    pool.state().family(index)?.next_to_merge(logical)
 }
 
 /// The replica that the records and events of a merge name. If a head can write to the extent, it is
@@ -110,20 +123,26 @@ fn user(family: &Family, of: &RedirectExtent) -> ReplicaIndex {
     family.user(of.logical, of.physical).unwrap_or_else(|| family.representative())
 }
 
-/// Whether the pool is near its limit of sparse extents.
-fn is_too_sparse(pool: &Pool) -> bool {
-    pool.state().sparse() > MAX_SPARSE / 4 * 3
-}
-
-/// Whether there are extents to merge, urgent or not.
-fn has_backlog(pool: &Pool) -> bool {
-    pool.state().redirects() > 0 || is_too_sparse(pool)
-}
-
 /// The interface to other requests.
 impl Merges {
-    pub(super) fn stats(&self, others: PoolStats) -> PoolStats {
-        PoolStats { merged_extents: self.merged, merge_errno: self.errno, ..others }
+    /// Must be called once, when the pool has been opened.
+    pub(super) fn start(&mut self, pool: &Pool) {
+        self.backlog = Backlog::of(pool);
+    }
+
+    pub(super) fn stats(&self, pool: &Pool, others: PoolStats) -> PoolStats {
+        PoolStats {
+            merged_extents: self.merged,
+            copied_back_extents: self.copied_back,
+            merging: !self.round.is_empty() || self.backlog.is_due(pool),
+            merge_errno: self.errno,
+            ..others
+        }
+    }
+
+    /// Whether merges are about to free extents.
+    pub(super) fn is_freeing(&self) -> bool {
+        self.backlog.is_wasteful() && self.errno.is_none()
     }
 
     pub(super) fn note_use(&mut self) {
@@ -132,15 +151,7 @@ impl Merges {
 
     /// Merges this extent with priority.
     pub(super) fn prioritize(&mut self, pool: &Pool, extent: FamilyExtent) {
-        if next(pool, extent).is_some() {
-            self.urgent.insert(extent);
-        }
-    }
-
-    /// Prioritizes the merges of a family that would free extents of deleted versions.
-    pub(super) fn reclaim(&mut self, pool: &Pool, index: FamilyIndex) {
-        let wasteful = pool.state().family(index).into_iter().flat_map(Family::wasteful);
-        self.urgent.extend(wasteful.map(|logical| (index, logical)));
+        self.backlog.add_awaited(pool, extent);
     }
 
     /// Returns whether holes of this extent may be written. They may not while a merge is filling
@@ -160,7 +171,18 @@ impl Merges {
     pub(super) fn abort_discarded(&mut self, pool: &Pool, index: FamilyIndex, range: Range<u32>) {
         let range = (index, LogicalExtent(range.start))..(index, LogicalExtent(range.end));
         for (extent, merge) in self.round.range_mut(range) {
-            if find(pool, *extent, merge.physical).is_none() {
+            if merge.find(pool, *extent).is_none() {
+                merge.physical = None;
+            }
+        }
+    }
+
+    /// Aborts the copy-backs in the region of volume offset `offset`, where a request may repair a block or
+    /// learn its checksum. They could otherwise undo that.
+    pub(super) fn abort_copy_backs(&mut self, pool: &Pool, index: FamilyIndex, offset: u64) {
+        for (&(family, logical), merge) in &mut self.round {
+            let region = u64::from(pool.state().layout().region_of(logical).0);
+            if merge.direction == Direction::Back && family == index && region == offset / REGION {
                 merge.physical = None;
             }
         }
@@ -200,11 +222,14 @@ impl Merges {
         if let Pace::Working { since } = self.pace
             && self.round.is_empty()
         {
-            let times = if self.urgent.is_empty() { DELAY_FACTOR } else { URGENT_DELAY_FACTOR };
+            let times = if self.backlog.is_urgent() { URGENT_DELAY_FACTOR } else { DELAY_FACTOR };
             let times = if std::mem::take(&mut self.in_use) { times } else { 0 };
             self.sleep(pool, (pool.now().since(since) * times).min(MAX_DELAY), out);
             self.woken.extend(self.over_limit.drain(..));
-        } else if !self.over_limit.is_empty() && !has_backlog(pool) {
+        } else if !self.over_limit.is_empty()
+            && pool.state().redirects() == 0
+            && !is_too_sparse(pool)
+        {
             // A discard has freed the extents to merge, so no round will wake these requests.
             self.woken.extend(self.over_limit.drain(..));
         }
@@ -219,15 +244,16 @@ impl Merges {
     /// Starts the next round if it is due, or requests the sync of the current one.
     #[inline]
     pub(super) fn pump(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
-        self.urgent.extend(pool.take_wasteful());
+        self.backlog.update(pool);
         if self.round.is_empty() {
             let idle = matches!(self.pace, Pace::Idle);
-            // Without a backlog, the urgent extents are sparse ones in which a writer waits.
+            let has_work = self.backlog.has_background_work(pool);
             let awaited = !self.over_limit.is_empty()
-                || idle && !self.urgent.is_empty() && !has_backlog(pool);
+                || self.is_freeing() && pool.space().has_postponed()
+                || idle && self.backlog.is_awaited() && !has_work;
             if awaited || self.timer().is_some_and(|at| at <= pool.now()) {
                 self.begin_round(pool, sessions, out);
-            } else if idle && has_backlog(pool) {
+            } else if idle && has_work {
                 self.sleep(pool, MAX_DELAY, out);
             }
         }
@@ -242,46 +268,70 @@ impl Merges {
 
     fn begin_round(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
         let layout = *pool.state().layout();
-        for (extent, redirect) in self.choose(pool) {
-            let stage = if let Some(base) = redirect.base {
-                pool.read_base(extent, base, layout.span(base), out);
+        let others = if self.over_limit.is_empty() { Goal::Needed } else { Goal::All };
+        for (extent, (redirect, direction)) in self.backlog.choose(pool, others) {
+            let stage = if direction == Direction::Back {
+                Stage::Waiting
+            } else if let Some(base) = redirect.base {
+                pool.read_source(extent, base, layout.span(base), out);
                 Stage::Reading(None)
             } else {
                 fill(pool, extent, &redirect, &Buf::zeroed(layout.extent_size as usize), out)
             };
-            self.round.insert(extent, Merge { physical: Some(redirect.physical), stage });
+            self.round
+                .insert(extent, Merge { physical: Some(redirect.physical), direction, stage });
+        }
+        if self.round.values().any(|merge| merge.direction == Direction::Back) {
+            self.record = pool.journal().last();
+            self.readers = sessions.readers();
+            pool.request_durable(self.record);
+            self.advance_copy_backs(pool, sessions, out);
         }
         self.pace = Pace::Working { since: pool.now() };
         if self.round.is_empty() {
             self.pace = Pace::Idle;
             self.refuse(pool, sessions, &WireError::NoSpace, out);
+            if self.backlog.is_awaited() || self.backlog.has_background_work(pool) {
+                // The next step examines more of the backlog.
+                self.pace = Pace::Sleeping { until: pool.now() };
+                out.push(Output::Timer(pool.now()));
+            }
         }
     }
 
-    fn choose(&mut self, pool: &Pool) -> BTreeMap<FamilyExtent, RedirectExtent> {
-        let mut chosen = BTreeMap::new();
-        while chosen.len() < ROUND
-            && let Some(extent) = self.urgent.pop_first()
-        {
-            chosen.extend(next(pool, extent).map(|redirect| (extent, redirect)));
+    /// Starts the copy-backs whose wait is over, and aborts those whose extent has become writable. It must
+    /// be called in every step, because a later snapshot would hide that the extent has changed.
+    #[inline]
+    pub(super) fn advance_copy_backs(
+        &mut self,
+        pool: &mut Pool,
+        sessions: &Sessions,
+        out: &mut Vec<Output>,
+    ) {
+        if self.round.is_empty() {
+            return;
         }
-        // These logical extents may have further redirect extents.
-        self.urgent.extend(chosen.keys());
-        if is_too_sparse(pool) {
-            let all = pool.state().families().flat_map(|(index, family)| {
-                family.sparse().map(move |sparse| ((index, sparse.logical), sparse))
-            });
-            chosen.extend(all.take(if pool.state().redirects() == 0 { ROUND } else { ROUND / 2 }));
+        while self.readers.last().is_some_and(|reader| sessions.op(*reader).is_none()) {
+            self.readers.pop();
         }
-        for (index, family) in pool.state().families() {
-            let mut redirects = family.redirected().filter_map(|at| family.next_to_merge(at));
-            while chosen.len() < ROUND
-                && let Some(redirect) = redirects.next()
-            {
-                chosen.entry((index, redirect.logical)).or_insert(redirect);
+        let is_durable =
+            pool.journal().is_durable(self.record) || planted(Bug::CopyBackBeforeUnshared);
+        let may_start = is_durable && self.readers.is_empty();
+        self.round.retain(|extent, merge| {
+            if merge.direction == Direction::Forward {
+                return true;
             }
-        }
-        chosen
+            let is_waiting = matches!(merge.stage, Stage::Waiting);
+            let Some(redirect) = merge.find(pool, *extent) else {
+                merge.physical = None;
+                return !is_waiting;
+            };
+            if is_waiting && may_start {
+                pool.read_source(*extent, redirect.physical, written_span(pool, &redirect), out);
+                merge.stage = Stage::Reading(None);
+            }
+            true
+        });
     }
 
     /// Fails the requests that wait for a merge, because none can succeed.
@@ -299,7 +349,7 @@ impl Merges {
         }
     }
 
-    /// A read of a base ended.
+    /// A read of a source ended.
     pub(super) fn read_ended(
         &mut self,
         pool: &mut Pool,
@@ -308,28 +358,31 @@ impl Merges {
         done: Result<Buf, i32>,
         out: &mut Vec<Output>,
     ) {
-        let Some(Merge { physical, stage: Stage::Reading(salvage) }) = self.round.remove(&extent)
+        let Some(merge) = self.round.remove(&extent) else { return };
+        let Some(redirect @ RedirectExtent { base: Some(base), .. }) = merge.find(pool, extent)
         else {
             return;
         };
-        let Some(redirect @ RedirectExtent { base: Some(from), .. }) = find(pool, extent, physical)
-        else {
-            return;
+        let Stage::Reading(salvage) = merge.stage else { return };
+        let layout = *pool.state().layout();
+        let (from, (start, len)) = match merge.direction {
+            Direction::Forward => (base, layout.span(base)),
+            Direction::Back => (redirect.physical, written_span(pool, &redirect)),
         };
-        let (base, extent_size) = pool.state().layout().span(from);
         let whole = match (salvage, done) {
-            // The data is not verified here. The redirect extent inherits the base's checksums, so
+            // The data is not verified here. The copy inherits the source's checksums, so
             // a later read detects any corruption. As for all data, the exception is a power loss
             // while the region is in an open era (see `ChecksumTable`).
             (None, Ok(data)) => Ok(data),
-            (None, Err(_)) => Err(Salvage::new(base, extent_size)),
+            (None, Err(_)) => Err(Salvage::new(start, len)),
             (Some(mut salvage), done) => match salvage.read(done) {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
                     let (data, lost) = salvage.finish(pool.secret());
                     if let (Some(within), Some(family)) = (lost, pool.state().family(extent.0)) {
                         let replica = pool.state()[user(family, &redirect)].attrs().replica;
-                        let offset = u64::from(extent.1.0) * extent_size + within;
+                        let first = layout.physical_at(start).1;
+                        let offset = u64::from(extent.1.0) * layout.extent_size + first + within;
                         out.push(Output::Event(Event::ReadError { replica, offset, errno: EIO }));
                     }
                     Ok(data)
@@ -348,21 +401,24 @@ impl Merges {
             },
         };
         let stage = match whole {
+            Ok(data) if merge.direction == Direction::Back => {
+                copy_back(pool, extent, &redirect, base, data, out)
+            }
             Ok(data) => {
-                let to = pool.state().layout().extent_offset(redirect.physical);
+                let to = layout.extent_offset(redirect.physical);
                 let data = without_holes(pool, extent.0, &redirect, data);
-                let data = relocate(data, pool.secret(), base, to);
+                let data = relocate(data, pool.secret(), start, to);
                 fill(pool, extent, &redirect, &data, out)
             }
             Err(salvage) => {
-                pool.read_base(extent, from, (salvage.next(), BLOCK), out);
+                pool.read_source(extent, from, (salvage.next(), BLOCK), out);
                 Stage::Reading(Some(salvage))
             }
         };
-        self.round.insert(extent, Merge { physical, stage });
+        self.round.insert(extent, Merge { stage, ..merge });
     }
 
-    /// A write into holes ended.
+    /// A write of a merge ended.
     pub(super) fn write_ended(&mut self, extent: FamilyExtent) {
         let Some(Merge { stage, .. }) = self.round.get_mut(&extent) else { return };
         if let Stage::Filling { writes: writes @ 2.. } = stage {
@@ -377,11 +433,18 @@ impl Merges {
     /// sync. This terminates, because each such block uses up a hole.
     pub(super) fn synced(&mut self, pool: &mut Pool) {
         self.round.retain(|extent, merge| {
-            let Some(redirect) = find(pool, *extent, merge.physical) else { return false };
+            let Some(redirect) = merge.find(pool, *extent) else { return false };
             let Some(family) = pool.state().family(extent.0) else { return false };
             let confirmed = family.is_confirmed(&redirect);
             if confirmed {
-                pool.commit_merge(user(family, &redirect), &redirect);
+                let index = user(family, &redirect);
+                if merge.direction == Direction::Back {
+                    let RedirectExtent { logical, physical, .. } = redirect;
+                    pool.commit(index, &Change::CopiedBack { logical, physical });
+                    self.copied_back += 1;
+                } else {
+                    pool.commit_merge(index, &redirect);
+                }
                 self.merged += 1;
                 self.errno = None;
             }
@@ -411,12 +474,45 @@ fn fill(
     base: &Buf,
     out: &mut Vec<Output>,
 ) -> Stage {
-    let block = BLOCK as usize;
-    let holes: Vec<usize> = redirect.present.holes(base.len() / block).collect();
-    let mut writes = 0;
-    for run in holes.chunk_by(|a, b| a + 1 == *b) {
-        let bytes = run[0] * block..(run[0] + run.len()) * block;
+    write_runs(redirect.present.holes(base.len() / BLOCK as usize), |bytes| {
         out.push(pool.fill(extent, redirect, bytes.start as u64, base.slice(bytes)));
+    })
+}
+
+/// The pool offset and length of the part of a redirect extent from its first block to its last. It is one
+/// block long if a crash has left the extent without any.
+fn written_span(pool: &Pool, redirect: &RedirectExtent) -> (u64, u64) {
+    let first = redirect.present.blocks().next().unwrap_or(0) as u64;
+    let last = redirect.present.blocks().last().unwrap_or(0) as u64;
+    let start = pool.state().layout().extent_offset(redirect.physical);
+    (start + first * BLOCK, (last + 1 - first) * BLOCK)
+}
+
+/// Copies each run of the redirect extent's blocks into its `base`. `data` is its [`written_span`].
+fn copy_back(
+    pool: &mut Pool,
+    extent: FamilyExtent,
+    redirect: &RedirectExtent,
+    base: PhysicalExtent,
+    data: Buf,
+    out: &mut Vec<Output>,
+) -> Stage {
+    let layout = *pool.state().layout();
+    let (from, _) = written_span(pool, redirect);
+    let (_, skipped) = layout.physical_at(from);
+    let data = relocate(data, pool.secret(), from, layout.extent_offset(base) + skipped);
+    write_runs(redirect.present.blocks(), |bytes| {
+        let run = data.slice(bytes.start - skipped as usize..bytes.end - skipped as usize);
+        out.push(pool.copy_back(extent, (redirect.physical, base), bytes.start as u64, run));
+    })
+}
+
+/// Calls `write` with the byte range of each run of consecutive `blocks`.
+fn write_runs(blocks: impl Iterator<Item = usize>, mut write: impl FnMut(Range<usize>)) -> Stage {
+    let blocks: Vec<usize> = blocks.collect();
+    let mut writes = 0;
+    for run in blocks.chunk_by(|a, b| a + 1 == *b) {
+        write(run[0] * BLOCK as usize..(run[0] + run.len()) * BLOCK as usize);
         writes += 1;
     }
     if writes == 0 { Stage::Filled } else { Stage::Filling { writes } }

@@ -5,6 +5,7 @@
 //! request by its key. Each handler receives only the parts of the service that it may change.
 
 mod admin;
+mod backlog;
 mod barrier;
 mod check;
 mod differences;
@@ -54,15 +55,15 @@ pub(crate) struct Service {
 
 impl Service {
     /// Adds the service's counters to those of the pool.
-    pub(crate) fn stats(&self, of_pool: PoolStats) -> PoolStats {
-        self.merges.stats(PoolStats { flushes: self.flushes.answered(), ..of_pool })
+    pub(crate) fn stats(&self, pool: &Pool) -> PoolStats {
+        self.merges.stats(pool, PoolStats { flushes: self.flushes.answered(), ..pool.stats() })
     }
 
     pub(crate) fn step(&mut self, pool: &mut Pool, input: Input, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
         if !std::mem::replace(&mut self.started, true) {
             sessions.start(pool);
-            pool.state().families().for_each(|(index, _)| self.merges.reclaim(pool, index));
+            self.merges.start(pool);
         }
         match input {
             Input::Open { session, .. } if self.shutdown.has_begun() => {
@@ -124,6 +125,12 @@ impl Service {
         let sessions = &mut self.sessions;
         let replica = &pool.state()[caller.replica];
         let stamp = |era| EraStamp { epoch: caller.epoch, era };
+        if let Request::Repair { offset, .. }
+        | Request::RepairChecksum { offset, .. }
+        | Request::Check { offset, trust: true, .. } = request
+        {
+            self.merges.abort_copy_backs(pool, replica.family(), offset);
+        }
         match request {
             Request::Write { offset, data, crc, era } => {
                 let stamp = stamp(era);
@@ -310,12 +317,25 @@ impl Service {
         }
     }
 
+    /// Resumes the requests whose wait for extents is over.
+    #[inline]
+    fn serve_claims(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
+        while let Some(key) = pool.next_served(|key| self.sessions.is_waiting(key)) {
+            self.advance(pool, key, out);
+        }
+        pool.refill(out);
+    }
+
     /// Does the background work that follows every input.
     fn pump(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
         pool.reclaim(out);
+        if self.dirty.free_some() {
+            out.push(Output::Timer(pool.now()));
+        }
         while let Some(key) = pool.next_caught_up() {
             self.advance(pool, key, out);
         }
+        self.merges.advance_copy_backs(pool, &self.sessions, out);
         self.merges.end_round(pool, out);
         while let Some(key) = self.merges.next_woken() {
             self.advance(pool, key, out);
@@ -323,11 +343,11 @@ impl Service {
         for key in self.sessions.unblocked_writes() {
             self.advance(pool, key, out);
         }
-        while let Some(key) = pool.next_served(|key| self.sessions.is_waiting(key)) {
-            self.advance(pool, key, out);
-        }
-        pool.refill(out);
+        self.serve_claims(pool, out);
         self.merges.pump(pool, &mut self.sessions, out);
+        if pool.expect_merges(self.merges.is_freeing()) {
+            self.serve_claims(pool, out);
+        }
         self.shutdown.pump(pool, &self.sessions, out);
         while let Some(key) = pool.writeback(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);

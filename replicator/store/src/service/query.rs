@@ -14,8 +14,8 @@ const ALLOCATED_REGIONS: u32 = 1 << 16;
 /// Maximum number of regions in one reply.
 const MAX_REGIONS: usize = (MAX_IO / 4) as usize;
 
-/// Lists the regions from `first` on whose write-intent record is later than `above`, as many as
-/// fit in a reply (R19).
+/// Lists the regions from `first` on whose write-intent record is later than `above` (R19). It examines
+/// only as many records as would fit in a reply, which may therefore be empty without being the last.
 pub(super) fn intents(
     state: &PoolState,
     index: ReplicaIndex,
@@ -26,11 +26,11 @@ pub(super) fn intents(
     if above < replica.attrs().replaced && !planted(Bug::ResyncIgnoresReplacedHead) {
         return ever_used(state, index, first);
     }
-    let mut newer = replica
-        .intents(Region(first))
-        .filter_map(|(region, stamp)| (stamp > above).then_some(region.0));
-    let regions = newer.by_ref().take(MAX_REGIONS).collect();
-    Reply::Regions { regions, next: newer.next() }
+    let mut all = replica.intents(Region(first));
+    let examined = all.by_ref().take(MAX_REGIONS);
+    let regions =
+        examined.filter(|(_, stamp)| *stamp > above).map(|(region, _)| region.0).collect();
+    Reply::Regions { regions, next: all.next().map(|(region, _)| region.0) }
 }
 
 /// Lists regions from `first` on in which any version of a replica has ever had data.

@@ -8,6 +8,7 @@
 //! An extent is freed as soon as no version maps it and it is not a base. That can be seen from the
 //! entries of its logical extent, so there are no reference counts.
 
+mod copy_back;
 mod removal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,9 @@ use crate::format::layout::{
 };
 use crate::format::redirect::{Bitmap, Fingerprint};
 
+/// The most redirect extents that stay unmerged in one logical extent. A lookup may visit them all.
+const MAX_UNMERGED: usize = 32;
+
 /// A physical extent that holds only the `present` blocks. The others are read from `base`, or are
 /// zeros if there is none.
 #[derive(Clone, Copy, Debug)]
@@ -38,6 +42,11 @@ impl RedirectExtent {
     fn new((logical, physical, holes): (LogicalExtent, PhysicalExtent, &Holes)) -> Self {
         Self { logical, physical, base: holes.base.get(), present: holes.present }
     }
+
+    /// Whether it holds at most a quarter of an extent's `blocks`.
+    pub(crate) fn is_thin(&self, blocks: usize) -> bool {
+        self.present.count() <= blocks / 4
+    }
 }
 
 /// The effects of a change that must not be used before its record is durable.
@@ -46,7 +55,7 @@ pub(crate) struct Released {
     pub(crate) freed: Vec<PhysicalExtent>,
     /// The replicas whose heads may have become the only users of an extent, and may then overwrite it.
     pub(crate) heirs: BTreeSet<ReplicaIndex>,
-    /// The logical extents in which a merge would now free an extent of a removed version.
+    /// The logical extents in which a merge would now free an extent that no version maps.
     pub(crate) wasteful: Vec<(FamilyIndex, LogicalExtent)>,
 }
 
@@ -285,7 +294,12 @@ impl Family {
             // The extents of a sole version were all counted when the last other one was removed.
             [Some(_), None] if self.runs.versions() == 1 => {}
             [Some(only), None] => self.count(only, 0, 1),
-            [None, _] => self.unconfirmed.retain(logical, |(of, _)| of != physical),
+            [None, _] => {
+                self.unconfirmed.retain(logical, |(of, _)| of != physical);
+                if self.is_needed_base(logical, physical) {
+                    out.wasteful.push((self.index, logical));
+                }
+            }
         }
         self.release(logical, physical, out);
     }
@@ -316,6 +330,15 @@ impl Family {
 impl Family {
     pub(super) fn holes(&self, logical: LogicalExtent, physical: PhysicalExtent) -> Option<&Holes> {
         self.redirects.get(logical, physical).or_else(|| self.sparse.get(logical, physical))
+    }
+
+    fn holes_mut(
+        &mut self,
+        logical: LogicalExtent,
+        physical: PhysicalExtent,
+    ) -> Option<&mut Holes> {
+        let redirect = self.redirects.get_mut(logical, physical);
+        redirect.or_else(|| self.sparse.get_mut(logical, physical))
     }
 
     fn add_holes(&mut self, logical: LogicalExtent, physical: PhysicalExtent, holes: Holes) {
@@ -399,12 +422,17 @@ impl Family {
         Some(RedirectExtent::new((logical, *physical, holes)))
     }
 
-    /// The logical extents in which merges would free a physical extent.
-    pub(crate) fn wasteful(&self) -> impl Iterator<Item = LogicalExtent> {
-        self.redirected().filter(|logical| self.is_wasteful(*logical))
+    /// Whether a logical extent of this many `blocks` has too many redirect extents, or one that is not
+    /// thin. One without holes does not count, because its confirmation merges it without any copy.
+    pub(crate) fn is_dense(&self, logical: LogicalExtent, blocks: usize) -> bool {
+        let mut redirects = self.redirects_at(logical);
+        redirects.len() > MAX_UNMERGED
+            || redirects
+                .any(|redirect| !redirect.is_thin(blocks) && redirect.present.count() < blocks)
     }
 
-    fn is_wasteful(&self, logical: LogicalExtent) -> bool {
+    /// Whether merges in a logical extent would free a physical extent.
+    pub(crate) fn is_wasteful(&self, logical: LogicalExtent) -> bool {
         self.bases(logical).any(|base| self.user(logical, base).is_none())
     }
 
@@ -440,9 +468,7 @@ impl Family {
         present: bool,
     ) -> Option<PhysicalExtent> {
         let physical = self.runs.get(self.head(index), block.logical)?;
-        let redirect = self.redirects.get_mut(block.logical, physical);
-        let holes = redirect.or_else(|| self.sparse.get_mut(block.logical, physical))?;
-        holes.present.set(block.within, present);
+        self.holes_mut(block.logical, physical)?.present.set(block.within, present);
         Some(physical)
     }
 

@@ -635,6 +635,9 @@ impl ReplicaState {
             Change::Merged { logical, physical } => {
                 require(family.merge(logical, physical, out), "invalid merge")?
             }
+            Change::CopiedBack { logical, physical } => {
+                require(family.copy_back(logical, physical, out), "invalid copy-back")?
+            }
         }
         Ok(())
     }

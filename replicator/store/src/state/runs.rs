@@ -245,6 +245,21 @@ impl Runs {
         self.store(logical, row);
     }
 
+    /// Makes the versions that map `old` map `new`.
+    pub(super) fn replace(
+        &mut self,
+        logical: LogicalExtent,
+        old: PhysicalExtent,
+        new: PhysicalExtent,
+    ) {
+        let mut row = Row::new();
+        for (ranks, mapping) in self.runs(logical) {
+            let mapping = if mapping.get() == Some(old) { Some(new).into() } else { mapping };
+            row.push((ranks.end - 1, mapping));
+        }
+        self.store(logical, row);
+    }
+
     /// Ends each run at its last version that has not been removed, and leaves it out if there is none.
     fn without_removed(&self, row: &Row) -> Row {
         let mut remaining = Row::new();

@@ -44,6 +44,24 @@ impl Model {
         all.filter(|(_, physical)| !self.is_shared(*physical)).collect()
     }
 
+    /// Replaces a redirect extent with its base, if that is allowed.
+    fn copy_back(&mut self, physical: PhysicalExtent) -> Option<LogicalExtent> {
+        let (logical, base) = self.bases[&physical];
+        let above = self.bases.values().filter(|(_, other)| *other == base).count();
+        let is_writable = self.writable().iter().any(|(_, other)| *other == physical);
+        if self.users(base) > 0 || above > 1 || is_writable {
+            return None;
+        }
+        self.bases.remove(&physical);
+        let bases = self.bases.values_mut().map(|(_, base)| base);
+        for reference in self.maps.values_mut().flat_map(Map::values_mut).chain(bases) {
+            if *reference == physical {
+                *reference = base;
+            }
+        }
+        Some(logical)
+    }
+
     /// Makes a random change, if it is possible. New extents are ones that are free in `state`.
     fn change(
         &mut self,
@@ -69,6 +87,10 @@ impl Model {
             (0, _) => {
                 self.maps.retain(|(of, _), _| *of != index);
                 Change::Delete
+            }
+            (1..4, _) if random.bool() => {
+                let physical = *random.choice(self.bases.keys())?;
+                Change::CopiedBack { logical: self.copy_back(physical)?, physical }
             }
             (1..4, _) => {
                 let physical = *map.get(&logical)?;

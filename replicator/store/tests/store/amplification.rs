@@ -6,17 +6,20 @@ use std::time::Duration;
 
 use store::{
     Admin, DEFAULT_EXTENT_SIZE as EXTENT, FormatOptions, Input, IoResult, Output, PoolDisk,
-    SessionId, Store,
+    PoolFeature, SessionId, Store,
 };
-use types::{BLOCK, Buf, BufMut, Epoch, Era, EraStamp, Instant, SnapshotId};
+use types::{BLOCK, Buf, BufMut, Epoch, Era, EraStamp, Instant};
 use wire::{Reply, Request, Role};
 
 use crate::disk::Rng;
 use crate::node::{
     MIB, Node, filled, format_options, incarnation, open_options, replica, volume, write,
 };
+use crate::snapshots::id;
 
 const GIB: u64 = 1 << 30;
+/// The bytes of the database under hourly snapshots.
+const DATABASE: u64 = 256 * MIB;
 const SESSION: SessionId = SessionId(1);
 /// Every byte of volume data.
 const DATA: u8 = 7;
@@ -68,6 +71,7 @@ struct Counted {
     bytes: u64,
     /// Syncs and durable writes.
     flushes: u64,
+    reads: u64,
 }
 
 impl Counted {
@@ -76,7 +80,7 @@ impl Counted {
         store::format(&mut disk, &FormatOptions { extent_size, ..format_options() }).unwrap();
         let store = store::open(&mut disk, &open_options(1)).unwrap();
         let mut this =
-            Self { disk, store, can_zero, now: Instant(0), era: 1, bytes: 0, flushes: 0 };
+            Self { disk, store, can_zero, now: Instant(0), era: 1, bytes: 0, flushes: 0, reads: 0 };
         let admin = Admin::CreateReplica {
             volume: volume(1),
             replica: replica(1),
@@ -119,6 +123,7 @@ impl Counted {
                         continue;
                     }
                     Output::Read { id, offset, len } => {
+                        self.reads += 1;
                         let is_merge = self.store.stats().redirect_extents > 0;
                         assert!(is_merge || u64::from(len) == 2 * BLOCK, "data are read");
                         let mut page = BufMut::zeroed(len as usize);
@@ -269,36 +274,70 @@ fn a_stream_adds_no_flush_to_those_of_commits() {
     assert_eq!(volume.flushes, 50);
 }
 
-/// Between two snapshots, a database changes 1 % of its pages at random.
-#[test]
-fn merges_after_a_snapshot_rewrite_every_extent_that_changed() {
-    const SIZE: u64 = GIB;
+/// A database changes 1 % of its pages at random in each hour, and the last 24 hourly snapshots are kept.
+/// Returns the volume, and the bytes written per changed byte in the last four of these `hours`.
+fn hourly_snapshots(feature: Option<PoolFeature>, hours: u8) -> (Counted, f64) {
     const PAGE: u64 = 8 << 10;
-    for (extent, expected) in [(EXTENT, 26.0..32.0), (64 << 10, 8.0..11.0)] {
-        let mut volume = Counted::new(SIZE, extent, true);
-        // The disk returns zeros, and merges must not take them for damage.
-        let page = |offset| write(offset, Buf::zeroed(PAGE as usize), 1);
-        for offset in (0..SIZE).step_by(extent as usize) {
-            assert_eq!(volume.ask(page(offset)), Reply::Done);
-        }
-        let snapshot =
-            |n| Request::Snapshot { snapshot: SnapshotId::from_bytes([n; 16]), size: SIZE };
-        assert_eq!(volume.ask(snapshot(1)), Reply::Done);
-
-        volume.bytes = 0;
-        let (mut rng, pages) = (Rng::new(1), SIZE / PAGE / 100);
-        for _ in 0..pages {
-            assert_eq!(volume.ask(page(rng.below(SIZE / PAGE) * PAGE)), Reply::Done);
-            // An hour leaves time for each merge before the next write.
-            volume.now = volume.now.after(Duration::from_secs(3600) / pages as u32);
-            volume.run(Input::Tick);
-        }
-        assert_eq!(volume.ask(snapshot(2)), Reply::Done);
-        let stats = volume.store.stats();
-        assert_eq!(stats.redirect_extents, 0);
-        let bytes = volume.bytes as f64 / (pages * PAGE) as f64;
-        let share = 100 * stats.merged_extents * extent / SIZE;
-        println!("extents of {extent} bytes: {bytes:.1} bytes per byte, {share} % of the volume");
-        assert!(expected.contains(&bytes));
+    const PAGES: u64 = DATABASE / PAGE / 100;
+    const KEPT: u8 = 24;
+    let mut volume = Counted::new(8 * GIB, EXTENT, true);
+    if let Some(feature) = feature {
+        volume.run(Input::Admin { op: 2, admin: Admin::EnableFeature(feature) });
     }
+    // The disk returns zeros, and merges must not take them for damage.
+    let page = |offset, era| write(offset, Buf::zeroed(PAGE as usize), era);
+    for offset in (0..DATABASE).step_by(EXTENT as usize) {
+        assert_eq!(volume.ask(page(offset, 1)), Reply::Done);
+    }
+    let mut rng = Rng::new(1);
+    for hour in 0..hours {
+        assert_eq!(
+            volume.ask(Request::Snapshot { snapshot: id(hour), size: DATABASE }),
+            Reply::Done
+        );
+        if hour + 4 == hours {
+            volume.bytes = 0;
+        }
+        if let Some(oldest) = hour.checked_sub(KEPT) {
+            let admin = Admin::DropSnapshot { replica: replica(1), snapshot: id(oldest) };
+            volume.run(Input::Admin { op: 2, admin });
+        }
+        for written in 1..=PAGES {
+            assert_eq!(
+                volume.ask(page(rng.below(DATABASE / PAGE) * PAGE, volume.era)),
+                Reply::Done
+            );
+            volume.now = volume.now.after(Duration::from_secs(3600) / PAGES as u32);
+            volume.run(Input::Tick);
+            // That is about every 30 s.
+            if written % 3 == 0 {
+                assert_eq!(volume.ask(Request::CloseEra { era: Era(volume.era) }), Reply::Done);
+                volume.era += 1;
+            }
+        }
+        assert!(!volume.store.stats().merging);
+    }
+    let bytes = volume.bytes as f64 / (4 * PAGES * PAGE) as f64;
+    (volume, bytes)
+}
+
+#[test]
+fn hourly_snapshots_cost_less_than_ten_bytes_per_changed_byte() {
+    let (_, merged) = hourly_snapshots(None, 4);
+    let (mut volume, copied_back) = hourly_snapshots(Some(PoolFeature::CopyBack), 30);
+    let stats = volume.store.stats();
+    volume.reads = 0;
+    for offset in (0..DATABASE).step_by(MIB as usize) {
+        assert!(matches!(
+            volume.ask(Request::Read { offset, len: MIB as u32 }),
+            Reply::Data { .. }
+        ));
+    }
+    let reads = volume.reads / (DATABASE / MIB);
+    println!("{copied_back:.1} bytes per byte with copy-backs, and {merged:.1} without");
+    println!("{} redirect extents, {reads} disk reads per MiB", stats.redirect_extents);
+    assert!(copied_back < 10.0 && merged > 26.0);
+    assert!(stats.copied_back_extents > 1500, "six snapshots were dropped");
+    let occupied = DATABASE + stats.redirect_extents * EXTENT;
+    assert!(stats.capacity - stats.free < occupied + occupied / 100);
 }

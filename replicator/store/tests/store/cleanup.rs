@@ -9,10 +9,11 @@ use wire::{Reply, Request, Role, WireError};
 
 use crate::disk::Rng;
 use crate::node::{DiskOp, MIB, Node, filled, replica, write};
+use crate::snapshots::id;
 
 const EXTENT: u64 = 64 << 10;
 const SIZE: u64 = 64 * MIB;
-const SNAPSHOT: SnapshotId = SnapshotId::from_bytes([1; 16]);
+const SNAPSHOT: SnapshotId = id(1);
 
 /// A pool that is filled by snapshot 1 of replica 1, whose head is empty. Each step frees at most one extent.
 fn full_of_a_snapshot() -> (Node, SessionId) {
@@ -86,7 +87,7 @@ fn a_write_waits_for_the_space_that_is_being_freed() {
 #[test]
 fn a_write_is_refused_once_the_cleanup_has_freed_nothing() {
     let (mut node, session) = full_of_a_snapshot();
-    let empty = SnapshotId::from_bytes([2; 16]);
+    let empty = id(2);
     node.ask(session, Request::Snapshot { snapshot: empty, size: SIZE });
     node.admin(Admin::DropSnapshot { replica: replica(1), snapshot: empty }).unwrap();
     let seq = node.send(session, write(SIZE - MIB, filled(BLOCK, 2), 1));

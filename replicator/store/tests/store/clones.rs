@@ -5,13 +5,10 @@ use types::{BLOCK, Epoch, Era, EraStamp, SnapshotId};
 use wire::{Reply, Request, Role, WireError};
 
 use crate::node::{DiskOp, MIB, Node, filled, incarnation, replica, volume, write};
+use crate::snapshots::id;
 
 const EXTENT: u64 = 64 << 10;
 const SIZE: u64 = 32 * MIB;
-
-fn id(n: u8) -> SnapshotId {
-    SnapshotId::from_bytes([n; 16])
-}
 
 /// Replica 1 with `mebibytes` of ones, and snapshot 1 of it.
 fn source(mebibytes: u64) -> (Node, SessionId) {

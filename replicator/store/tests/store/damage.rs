@@ -6,12 +6,9 @@ use wire::{Block, Reply, Request, Role, WireError};
 
 use crate::disk::Rng;
 use crate::node::{DiskOp, MIB, Node, filled, incarnation, replica, volume, write};
+use crate::snapshots::id;
 
 const SIZE: u64 = 2 * MIB;
-
-fn id(n: u8) -> SnapshotId {
-    SnapshotId::from_bytes([n; 16])
-}
 
 /// Replica 1, whose first region is filled with ones.
 fn written() -> (Node, SessionId) {

@@ -7,6 +7,7 @@ mod cache;
 mod catalog;
 mod cleanup;
 mod clones;
+mod copy_back;
 mod cost;
 mod damage;
 mod differences;

@@ -98,6 +98,9 @@ struct Model {
 impl Model {
     fn new(seed: u64, zero_unsupported: bool) -> Self {
         let mut node = Node::with_cache(16 * MIB, [4 << 10, 16 << 10, MIB][seed as usize % 3]);
+        if !seed.is_multiple_of(5) {
+            node.admin(Admin::EnableFeature(store::PoolFeature::CopyBack)).unwrap();
+        }
         if zero_unsupported {
             node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));
         }
@@ -633,7 +636,7 @@ impl Model {
         assert!(self.pending.is_empty(), "{:?} hang", self.pending);
         let stats = self.node.store.stats();
         let used: u64 = self.node.store.replicas().iter().map(|info| info.allocated).sum();
-        assert_eq!(stats.redirect_extents, 0);
+        assert!(!stats.merging);
         assert_eq!(stats.free + used, stats.capacity, "extents were leaked");
     }
 }

@@ -27,7 +27,7 @@ fn redirected() -> (Node, SessionId) {
 }
 
 /// The fill bytes of the first three blocks.
-fn start(node: &mut Node, session: SessionId) -> [u8; 3] {
+pub fn start(node: &mut Node, session: SessionId) -> [u8; 3] {
     [0, 1, 2].map(|block| {
         let data = node.read(session, block * BLOCK, BLOCK as u32);
         assert_eq!(data, filled(BLOCK, data.as_slice()[0]));
@@ -40,11 +40,11 @@ fn start_of_reopened(mut node: Node) -> [u8; 3] {
     start(&mut node, session)
 }
 
-fn writes(io: &InFlight, byte: u8) -> bool {
+pub fn writes(io: &InFlight, byte: u8) -> bool {
     matches!(&io.op, DiskOp::Write { data, .. } if *data == filled(BLOCK, byte))
 }
 
-fn syncs(io: &InFlight) -> bool {
+pub fn syncs(io: &InFlight) -> bool {
     matches!(io.op, DiskOp::Sync { .. })
 }
 

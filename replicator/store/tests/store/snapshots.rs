@@ -18,7 +18,7 @@ pub fn node() -> (Node, SessionId) {
     (node, session)
 }
 
-pub fn id(n: u8) -> SnapshotId {
+pub const fn id(n: u8) -> SnapshotId {
     SnapshotId::from_bytes([n; 16])
 }
 

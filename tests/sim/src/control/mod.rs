@@ -186,7 +186,10 @@ impl World {
 
         if looks {
             self.release_dead(n);
-            self.disks(n).for_each(|at| self.follow_size(at));
+            for at in self.disks(n) {
+                self.follow_size(at);
+                self.follow_version(at);
+            }
         }
         if second {
             self.lead(n);

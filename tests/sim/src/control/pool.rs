@@ -3,12 +3,13 @@
 use super::propose::is_done;
 use super::requests::After;
 use super::steps::Ended;
+use crate::counters::Counter;
 use crate::drive::DiskId;
 use crate::node::Death;
 use crate::world::World;
 use core::time::Duration;
 use metadata::Outcome;
-use policy::pool::{Report, Task, mismatch, plan};
+use policy::pool::{Report, Task, features, mismatch, plan};
 use store::{Admin, PoolDisk as _, StoreError};
 use types::ReplicaId;
 
@@ -22,6 +23,17 @@ impl World {
             && self.store(at).is_some_and(|store| store.stats().size < size)
         {
             self.pool_admin(at, Admin::Grow { size, preallocated: at.is_preallocated() }, None);
+        }
+    }
+
+    /// Enables the features that the cluster version allows (`control::pool_features`), and counts their use.
+    pub(crate) fn follow_version(&mut self, at: DiskId) {
+        let Some(process) = &mut self.nodes[at.node].process else { return };
+        self.counters.count(Counter::CopyBacks, process.data.pools[at.number].take_copy_backs());
+        for feature in features(process.meta.state().version) {
+            if self.store(at).is_some() {
+                self.pool_admin(at, Admin::EnableFeature(feature), None);
+            }
         }
     }
 

@@ -13,6 +13,8 @@ pub struct Pool {
     /// While the pool is closed: the time of the next attempt to open it.
     reopen: Option<Instant>,
     history: History,
+    /// The copy-backs of the store that have been counted.
+    copy_backs: u64,
     pub(super) timer: Option<Instant>,
     /// The operation that is writing the catalog.
     pub(super) catalog_op: Option<u64>,
@@ -69,7 +71,14 @@ impl Pool {
 
     pub(super) fn reopened(&mut self, store: Store, now: Instant) {
         (self.store, self.reopen, self.catalog_op) = (Some(store), None, None);
+        self.copy_backs = 0;
         self.history.opened(now);
+    }
+
+    /// The number of copy-backs since the last call.
+    pub(crate) fn take_copy_backs(&mut self) -> u64 {
+        let total = self.last().map_or(0, |store| store.stats().copied_back_extents);
+        total - std::mem::replace(&mut self.copy_backs, total)
     }
 
     pub(crate) fn describes(&self, applied: u64) -> bool {

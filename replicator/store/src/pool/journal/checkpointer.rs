@@ -11,7 +11,8 @@
 
 use super::areas::{Areas, CheckpointWriter};
 use super::log::Log;
-use crate::api::Output;
+use crate::api::{Output, PoolFeature};
+use crate::error::StoreError;
 use crate::format::layout::{Area, Generation, Layout};
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::pool::io::{InFlight, Io};
@@ -30,7 +31,7 @@ enum Stage {
     Reserve {
         copy: usize,
     },
-    /// Writing superblock `copy` with a larger size, or with the shutdown.
+    /// Writing superblock `copy` with a larger size, a new feature, or the shutdown.
     Update {
         copy: usize,
     },
@@ -56,6 +57,10 @@ pub(super) struct Checkpointer {
     growth: Option<Layout>,
     /// Likewise.
     shutdown: Option<Shutdown>,
+    /// The administrative operations that wait for the flag of a feature.
+    enabling: Vec<(u64, PoolFeature)>,
+    /// The flags that are durable in all superblocks.
+    features: u64,
     completed: u64,
     written_bytes: u64,
 }
@@ -67,6 +72,8 @@ impl Checkpointer {
             stage: Stage::Idle,
             growth: None,
             shutdown: None,
+            enabling: Vec::new(),
+            features: superblock.features,
             completed: 0,
             written_bytes: 0,
         }
@@ -74,6 +81,25 @@ impl Checkpointer {
 
     pub(super) fn grow(&mut self, layout: Layout) {
         self.growth = Some(layout);
+    }
+
+    pub(super) fn enable(&mut self, op: u64, feature: PoolFeature, out: &mut Vec<Output>) {
+        if self.has_feature(feature) {
+            out.push(Output::AdminDone { op, result: Ok(()) });
+        } else {
+            self.enabling.push((op, feature));
+        }
+    }
+
+    pub(super) fn has_feature(&self, feature: PoolFeature) -> bool {
+        self.features & feature as u64 != 0
+    }
+
+    /// Fails the waiting operations, because the pool has failed.
+    pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
+        for (op, _) in self.enabling.drain(..) {
+            out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
+        }
     }
 
     pub(super) fn shut_down(&mut self, shutdown: Shutdown) {
@@ -110,7 +136,14 @@ impl Checkpointer {
         out: &mut Vec<Output>,
     ) {
         match &mut self.stage {
-            Stage::Idle if self.growth.is_some() || self.shutdown.is_some() => {
+            Stage::Idle
+                if self.growth.is_some()
+                    || self.shutdown.is_some()
+                    || !self.enabling.is_empty() =>
+            {
+                for (_, feature) in &self.enabling {
+                    self.superblock.features |= *feature as u64;
+                }
                 self.superblock.shutdown = self.shutdown.take().unwrap_or(self.superblock.shutdown);
                 self.superblock.sequence += 1;
                 self.superblock.layout = self.growth.take().unwrap_or(self.superblock.layout);
@@ -176,6 +209,10 @@ impl Checkpointer {
             Stage::Update { .. } => {
                 self.stage = Stage::Idle;
                 state.grow(self.superblock.layout);
+                self.features = self.superblock.features;
+                for (op, feature) in std::mem::take(&mut self.enabling) {
+                    self.enable(op, feature, out);
+                }
             }
             Stage::Switch { .. } => {
                 self.stage = Stage::Idle;

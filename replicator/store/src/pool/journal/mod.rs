@@ -24,7 +24,7 @@ use self::waits::Waits;
 pub(super) use self::waits::Wake;
 use super::io::{InFlight, Io};
 use super::sync::Syncs;
-use crate::api::{Output, PoolStats};
+use crate::api::{Output, PoolFeature, PoolStats};
 use crate::error::StoreError;
 use crate::format::layout::{Layout, Lsn, ReplicaIndex};
 use crate::format::lost::MarkerSecret;
@@ -89,6 +89,16 @@ impl Journal {
     /// Updates the superblocks. The state gets the new `layout` once all of them are durable.
     pub(super) fn grow(&mut self, layout: Layout) {
         self.checkpointer.grow(layout);
+    }
+
+    /// Sets the flag of `feature`, and answers `op` when it is durable.
+    pub(super) fn enable(&mut self, op: u64, feature: PoolFeature, out: &mut Vec<Output>) {
+        self.checkpointer.enable(op, feature, out);
+    }
+
+    /// Whether the flag of `feature` is durable in all superblocks, so that the feature may be used.
+    pub(crate) fn has_feature(&self, feature: PoolFeature) -> bool {
+        self.checkpointer.has_feature(feature)
     }
 
     /// Starts to record the shutdown in the superblocks.
@@ -263,6 +273,7 @@ impl Journal {
 
     /// Called when the pool has failed (R13). Fails the waiting administrative operations.
     pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
+        self.checkpointer.abandon(errno, out);
         for wake in self.waits.drain() {
             if let Wake::Waiter(Waiter::Admin(op)) = wake {
                 out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });

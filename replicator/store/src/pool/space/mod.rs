@@ -65,7 +65,7 @@ pub(crate) struct Space {
     reserve: Reserve,
     /// Requests that wait for ready extents.
     queue: VecDeque<(Key, Demand)>,
-    /// Requests that would be refused, if the cleanup after a removal were not still freeing extents.
+    /// Requests that would be refused, if a cleanup or merges were not still freeing extents.
     postponed: Vec<Key>,
     /// Postponed requests that are about to claim again.
     retries: VecDeque<Key>,
@@ -102,6 +102,7 @@ impl Space {
         &mut self,
         claim: Claim,
         state: &PoolState,
+        is_freeing: bool,
         now: Instant,
         out: &mut Vec<Output>,
     ) -> Grant {
@@ -111,7 +112,7 @@ impl Space {
         let position = self.queue.iter().position(|(other, _)| queued && *other == op);
         if !self.reserve.admits(state, replica, (extents.total(), self.alloc.free()), now) {
             position.map(|position| self.queue.remove(position));
-            if state.is_freeing() {
+            if is_freeing {
                 self.postponed.push(op);
                 return Grant::Queued;
             }
@@ -177,6 +178,10 @@ impl Space {
     /// Takes a zeroed extent that was granted.
     pub(super) fn take(&mut self) -> Option<PhysicalExtent> {
         self.alloc.take()
+    }
+
+    pub(crate) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
     }
 
     /// Lets the postponed requests claim again.

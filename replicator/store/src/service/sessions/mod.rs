@@ -342,6 +342,11 @@ impl Sessions {
         self.handovers.poll(index, write)
     }
 
+    /// The requests of all replicas, even deleted ones, that may be reading or repairing a shared extent.
+    pub(super) fn readers(&self) -> Vec<Key> {
+        self.keys(|Pending { op, .. }| op.kind().uses_shared_extents())
+    }
+
     /// Makes later writes to the block at `offset` wait for the request `repair`.
     pub(super) fn protect_repair(&mut self, repair: Key, index: ReplicaIndex, offset: u64) {
         self.repairs.begin(repair, index, offset);

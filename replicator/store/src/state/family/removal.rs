@@ -144,9 +144,6 @@ impl Family {
             }
             self.left_version(logical, owners[0].0, out);
         }
-        if !left.is_empty() && self.is_wasteful(logical) {
-            out.wasteful.push((self.index, logical));
-        }
         visited
     }
 }

@@ -1,5 +1,6 @@
 //! What takes the space of a pool that is nearly full, and what frees it.
 
+use crate::space::{Family, families};
 use client::api::{Orphan, Pool, PoolStatistics};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -19,7 +20,7 @@ const FOR_BACKUPS: &str = "The snapshot of the last backup keeps all that was ov
 const FOR_ORPHANS: &str =
     "Run `holdfast orphan list`, and `holdfast orphan delete` for those that you do not need.";
 
-/// The bytes that each kind of data takes in one pool. Extents that clones share count for each.
+/// The bytes that each kind of data takes in one pool. Each extent counts once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Contents {
@@ -41,40 +42,66 @@ impl Contents {
         backups: &BTreeSet<String>,
     ) -> Self {
         let mut contents = Self::default();
-        for replica in &pool.replicas {
+        for family in families(pool) {
+            contents.add(&family, orphans, backups);
+        }
+        contents
+    }
+
+    /// A pool does not know who uses a shared extent. So the family's shared bytes are divided: first the
+    /// least that its volumes use, then the most that each other kind may use, and the rest to the volumes.
+    fn add(&mut self, family: &Family<'_>, orphans: &[Orphan], backups: &BTreeSet<String>) {
+        let mut own = Self::default();
+        let mut shared = Self::default();
+        for replica in &family.members {
             let is_orphan = |orphan: &Orphan| {
                 orphan.id == orphan.replica_id
                     && orphan.volume_id == replica.volume_id
                     && orphan.allocated_bytes == replica.allocated_bytes
             };
+            let current = replica.usage.unwrap_or_default();
             if !replica.in_sync && orphans.iter().any(is_orphan) {
-                contents.orphans += replica.allocated_bytes;
+                own.orphans += current.exclusive_bytes;
+                shared.orphans += replica.allocated_bytes.saturating_sub(current.exclusive_bytes);
                 continue;
             }
-            let current = replica.usage.unwrap_or_default().used_bytes;
-            contents.volumes += current;
-            let mut rest = replica.allocated_bytes.saturating_sub(current);
+            own.volumes += current.exclusive_bytes;
+            shared.volumes =
+                shared.volumes.max(current.used_bytes.saturating_sub(current.exclusive_bytes));
+            let mut rest = replica.allocated_bytes.saturating_sub(current.used_bytes);
             for (id, usage) in &replica.snapshots {
-                let own = usage.exclusive_bytes.min(rest);
+                let bytes = usage.exclusive_bytes.min(rest);
                 if backups.contains(id) {
-                    contents.backups += own;
+                    own.backups += bytes;
                 } else if orphans.iter().any(|orphan| orphan.id == *id) {
-                    contents.orphans += own;
+                    own.orphans += bytes;
                 } else {
-                    contents.snapshots += own;
+                    own.snapshots += bytes;
                 }
-                rest -= own;
+                rest -= bytes;
             }
-            // Several snapshots share the rest.
+            // Its snapshots share the rest with each other or with clones.
             if !replica.snapshots.is_empty()
                 && replica.snapshots.keys().all(|id| backups.contains(id))
             {
-                contents.backups += rest;
+                shared.backups += rest;
             } else {
-                contents.snapshots += rest;
+                shared.snapshots += rest;
             }
         }
-        contents
+
+        let exclusive = own.volumes + own.snapshots + own.backups + own.orphans;
+        let mut left = family.allocated_bytes.saturating_sub(exclusive);
+        let mut take = |bytes: u64| {
+            let taken = bytes.min(left);
+            left -= taken;
+            taken
+        };
+        self.volumes += own.volumes + take(shared.volumes);
+        self.snapshots += own.snapshots + take(shared.snapshots);
+        self.backups += own.backups + take(shared.backups);
+        self.orphans += own.orphans + take(shared.orphans);
+        self.volumes += left;
     }
 
     /// The kinds other than volumes, largest first, each with its bytes, name and remedy.
@@ -120,7 +147,7 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::api::{ReplicaStatistics, Usage};
+    use client::api::{self, ReplicaStatistics, Usage};
 
     fn replica(volume: &str, allocated_bytes: u64, snapshots: &[(&str, u64)]) -> ReplicaStatistics {
         let usage = |bytes| Usage { used_bytes: bytes, exclusive_bytes: bytes };
@@ -130,6 +157,7 @@ mod tests {
             in_sync: volume != "orphan",
             usage: Some(usage(10)),
             snapshots: snapshots.iter().map(|(id, bytes)| ((*id).into(), usage(*bytes))).collect(),
+            family: None,
         }
     }
 
@@ -150,6 +178,41 @@ mod tests {
             let pool = PoolStatistics { replicas: vec![replica], ..PoolStatistics::default() };
             let found = Contents::of(&pool, &orphans, &backups);
             assert_eq!([found.volumes, found.snapshots, found.backups, found.orphans], expected);
+        }
+    }
+
+    #[test]
+    fn what_clones_share_counts_once() {
+        let member = |id: &str, allocated_bytes, replica| ReplicaStatistics {
+            family: Some(api::Family { id: id.into(), allocated_bytes }),
+            ..replica
+        };
+        // Each clone shares 100 bytes, and has written one.
+        let clone = |volume| ReplicaStatistics {
+            usage: Some(Usage { used_bytes: 101, exclusive_bytes: 1 }),
+            ..replica(volume, 101, &[])
+        };
+        let source = replica("source", 115, &[("origin", 5)]);
+        let orphans =
+            [Orphan { volume_id: "orphan".into(), allocated_bytes: 101, ..Orphan::default() }];
+        // What the members occupy together, and the expected bytes of volumes, snapshots and orphans.
+        for (members, together, expected) in [
+            (vec![clone("v"); 12], 112, [112, 0, 0]),
+            // These share in pairs.
+            (vec![clone("v"); 4], 204, [204, 0, 0]),
+            (vec![source, clone("v")], 116, [111, 5, 0]),
+            (vec![clone("orphan"), clone("v")], 102, [101, 0, 1]),
+        ] {
+            let mut pool = PoolStatistics::default();
+            for replica in members {
+                pool.replicas.push(member("one family", together, replica.clone()));
+                pool.replicas.push(member("another", together, replica));
+            }
+            let found = Contents::of(&pool, &orphans, &BTreeSet::new());
+            assert_eq!(
+                [found.volumes, found.snapshots, found.orphans],
+                expected.map(|bytes| 2 * bytes)
+            );
         }
     }
 

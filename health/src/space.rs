@@ -1,6 +1,6 @@
 //! The space that each volume and snapshot occupies (docs/decisions/0083-space-and-deleted-volumes.md).
 
-use client::api::{Statistics, Usage};
+use client::api::{PoolStatistics, ReplicaStatistics, Statistics, Usage};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
@@ -30,10 +30,42 @@ pub fn by_id<'s>(nodes: impl IntoIterator<Item = &'s Statistics>) -> BTreeMap<St
     all
 }
 
+/// The replicas of one pool that were cloned from each other, or a replica without such relatives.
+#[derive(Debug)]
+pub struct Family<'s> {
+    pub members: Vec<&'s ReplicaStatistics>,
+    /// What they and their snapshots occupy together. A shared extent counts once.
+    pub allocated_bytes: u64,
+}
+
+impl Family<'_> {
+    /// What the members would occupy if they shared nothing with each other.
+    #[must_use]
+    pub fn full_copies_bytes(&self) -> u64 {
+        self.members.iter().map(|member| member.allocated_bytes).sum()
+    }
+}
+
+/// Each replica of `pool` is in exactly one of these.
+#[must_use]
+pub fn families(pool: &PoolStatistics) -> Vec<Family<'_>> {
+    let mut single = Vec::new();
+    let mut related = BTreeMap::new();
+    for replica in &pool.replicas {
+        if let Some(family) = &replica.family {
+            let empty = Family { members: Vec::new(), allocated_bytes: family.allocated_bytes };
+            related.entry(&family.id).or_insert(empty).members.push(replica);
+        } else {
+            single
+                .push(Family { members: vec![replica], allocated_bytes: replica.allocated_bytes });
+        }
+    }
+    related.into_values().chain(single).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use client::api::{PoolStatistics, ReplicaStatistics};
 
     #[test]
     fn all_figures_come_from_the_largest_in_sync_replica() {

@@ -64,6 +64,10 @@ async fn pool(
             .get(&replica.volume)
             .is_some_and(|it| it.isr.contains(&replica.replica)),
         usage: Some(usage(&replica.usage)),
+        family: replica.family.map(|family| api::Family {
+            id: family.representative.to_string(),
+            allocated_bytes: family.allocated,
+        }),
         snapshots: replica
             .snapshots
             .iter()

@@ -5,6 +5,7 @@ use e2e::{TIMEOUT, eventually, holdfast, in_sync, lab, lab_with_pools, lab_with_
 use lab::Lab;
 use lab::kubelet::{Claim, Kubelet};
 use lab::postgres::Postgres;
+use serde_json::Value;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
@@ -138,6 +139,12 @@ async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
     lab.kill(2).unwrap();
     let rebuilt = used_without(&lab, &[1, 2], &names, empty).await;
     assert!(rebuilt <= before * 12 / 10, "{rebuilt} bytes after the rebuild, {before} before");
+    let shown = run(&lab, "space");
+    assert_eq!(shown.matches("a, b, c").count(), 2, "{shown}");
+    let rows: Value = serde_json::from_str(&run(&lab, "space b --json")).unwrap();
+    let bytes = |key: &str| rows[0]["families"][0][key].as_u64().unwrap();
+    assert!((24 * MIB..48 * MIB).contains(&bytes("used_bytes")), "{shown}");
+    assert!(bytes("full_copies_bytes") >= 3 * 24 * MIB, "{shown}");
     for (name, content) in names.into_iter().zip([[2, 1, 1], [1, 3, 1], [1, 1, 1]]) {
         assert_eq!(change(&lab, name, &[]).await, content);
     }

@@ -139,15 +139,10 @@ pub(crate) fn is_new(volume: &Volume, replica: &Replica) -> bool {
     !volume.is_replicated() || (replica.sealed == Epoch(0) && replica.left.is_none())
 }
 
-fn is_target(volume: &Volume, replica: &Replica) -> bool {
-    let incomplete = match volume.lifecycle {
-        Lifecycle::Creating | Lifecycle::Populating => {
-            volume.is_importing() || !volume.isr.contains(&replica.replica)
-        }
-        Lifecycle::Live | Lifecycle::SnapshotsOnly => !volume.isr.contains(&replica.replica),
-        Lifecycle::Deleting => false,
-    };
-    incomplete && matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+/// Whether `replica` has yet to receive data, from a resync or an import.
+pub(crate) fn is_incomplete(volume: &Volume, replica: &Replica) -> bool {
+    matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+        && (volume.is_importing() || !volume.isr.contains(&replica.replica))
 }
 
 /// The reservation of one target, in bytes.
@@ -198,7 +193,7 @@ impl<'s> Reservations<'s> {
                     || replica.state == ReplicaState::Deleting
                 {
                     freeing += unshared;
-                } else if is_target(volume, replica) && !replica.paused {
+                } else if is_incomplete(volume, replica) && !replica.paused {
                     let (new, missing) = (is_new(volume, replica), self.missing(volume, replica));
                     let unbounded = volume.is_importing() && volume.source_bytes == 0;
                     let target = Target {
@@ -268,8 +263,11 @@ impl<'s> Reservations<'s> {
     /// Why the target `replica` must yield or stay paused, if so. It counts on the space of the
     /// targets that yield before it.
     pub(crate) fn shortage(&self, volume: &Volume, replica: &Replica) -> Option<Shortage> {
+        if volume.lifecycle == Lifecycle::Deleting || !is_incomplete(volume, replica) {
+            return None;
+        }
         // A closed pool reports neither replicas nor free space.
-        self.allocated(replica).filter(|_| is_target(volume, replica))?;
+        self.allocated(replica)?;
         let pool = usage(self.pools, replica.location())?;
         let Transit { targets, freeing } = &*self.transit(replica.location());
         let rank = targets.iter().take_while(|target| target.replica != replica.replica).count();

@@ -13,7 +13,7 @@ use crate::sharing::Share;
 use metadata::{
     ClusterVersion, Lifecycle, Location, Replica, ReplicaState, SnapshotState, State, Volume,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use store::ReplicaInfo;
 use types::{SnapshotId, VolumeId};
 
@@ -29,6 +29,13 @@ pub enum Seed {
     Origin(SnapshotId),
     /// A hidden snapshot of this volume, which has yet to be taken.
     Relative(VolumeId),
+}
+
+/// What one pool has for a new replica.
+pub(crate) struct Offer {
+    pub seed: Seed,
+    /// The bytes of the volume that the pool certainly has.
+    pub saved: u64,
 }
 
 /// A volume that shares data with the one whose [`Family`] this is.
@@ -110,34 +117,32 @@ impl<'s> Family<'s> {
         self.relatives.len()
     }
 
-    /// The pools that have a seed and no replica of the volume, each with the bytes that it certainly saves.
-    /// A pool comes once for each relative.
-    pub(crate) fn pools(&self) -> impl Iterator<Item = (Location, u64)> {
-        let all = self.relatives.iter().flat_map(|relative| {
-            in_sync(self.state, relative.volume)
-                .map(|replica| (replica.location(), relative.certain))
+    /// The pools that have a seed and no replica of the volume, each with its best seed.
+    pub(crate) fn offers(&self) -> BTreeMap<Location, Offer> {
+        let mut relatives = Vec::from_iter(&self.relatives);
+        // The best comes last, and replaces the others.
+        relatives.sort_by_key(|relative| {
+            (matches!(relative.seed, Seed::Origin(_)), relative.certain, relative.likely)
         });
-        all.filter(|(at, _)| !self.has_replica_in(*at))
+        let mut offers = BTreeMap::new();
+        for relative in relatives {
+            for at in in_sync(self.state, relative.volume).map(Replica::location) {
+                let offer = offers.entry(at).or_insert(Offer { seed: relative.seed, saved: 0 });
+                offer.seed = relative.seed;
+                offer.saved = offer.saved.max(relative.certain);
+            }
+        }
+        offers.retain(|at, _| !self.has_replica_in(*at));
+        offers
     }
 
     fn has_replica_in(&self, at: Location) -> bool {
         self.volume.replicas.values().any(|replica| replica.location() == at)
     }
 
-    /// The best seed for a new replica in pool `at`.
-    pub(crate) fn seed(&self, at: Location) -> Option<Seed> {
-        let is_there = |relative: &&Relative<'_>| {
-            in_sync(self.state, relative.volume).any(|replica| replica.location() == at)
-        };
-        let rank = |relative: &&Relative<'_>| {
-            (matches!(relative.seed, Seed::Origin(_)), relative.certain, relative.likely)
-        };
-        self.relatives.iter().filter(is_there).max_by_key(rank).map(|relative| relative.seed)
-    }
-
     /// The relative whose rebuild or move a new replica should wait for, because no pool has a seed yet.
     pub(crate) fn awaited(&self) -> Option<&'s Volume> {
-        if self.pools().next().is_some() {
+        if !self.offers().is_empty() {
             return None;
         }
         let is_near = |relative: &&Relative<'s>| {
@@ -189,15 +194,14 @@ pub(crate) fn in_sync<'s>(
     members.filter(|replica| replica.state == ReplicaState::Ready && !state.is_unavailable(replica))
 }
 
-/// The replicas of `volume` that are being resynced, or will be once they have been created.
+/// The replicas of `volume` that are receiving its data, or will once they have been created.
 pub(crate) fn arriving<'s>(
     state: &'s State,
     volume: &'s Volume,
 ) -> impl Iterator<Item = &'s Replica> {
     volume.replicas.values().filter(|replica| {
-        matches!(replica.state, ReplicaState::Creating | ReplicaState::Ready)
+        capacity::is_incomplete(volume, replica)
             && !replica.paused
-            && !volume.isr.contains(&replica.replica)
             && !state.is_unavailable(replica)
     })
 }

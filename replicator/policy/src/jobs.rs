@@ -8,6 +8,7 @@
 mod tests;
 
 use crate::capacity::is_new;
+use crate::family::arriving;
 use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
@@ -32,7 +33,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
 /// time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a volume that has failed to give a seed is not asked again.
-const SEED_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const SEED_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The most replicas beyond the desired number that a volume gets in place of stalled ones. If
 /// those stall too, the fault lies with the source.
 const MAX_EXTRA_REPLICAS: usize = 2;
@@ -251,7 +252,7 @@ impl Jobs {
     }
 
     /// Records that no snapshot of `volume` could be taken as a seed for a relative.
-    pub fn record_failed_seed(&mut self, volume: VolumeId, now: Instant) {
+    pub(crate) fn record_failed_seed(&mut self, volume: VolumeId, now: Instant) {
         self.failed_seeds.insert(volume, now);
     }
 
@@ -373,15 +374,9 @@ fn jobs_of(
     let departure = volume.replicas.values().filter_map(|r| departure(state, volume, r)).max();
     let kind = departure.filter(|_| !volume.degraded()).unwrap_or(Kind::Rebuild);
     let mut has_target = false;
-    for replica in volume.replicas.values() {
-        let is_usable = match replica.state {
-            ReplicaState::Ready => true,
-            // Each attempt has a new replica, so only a job of the volume spans them all.
-            ReplicaState::Creating => !start_fails,
-            ReplicaState::Failed | ReplicaState::Deleting => false,
-        };
-        let is_behind = is_usable && !volume.isr.contains(&replica.replica);
-        if is_behind && !replica.paused && !state.is_unavailable(replica) {
+    for replica in arriving(state, volume) {
+        // Each failed start has a new replica, so only a job of the volume spans them all.
+        if replica.state == ReplicaState::Ready || !start_fails {
             jobs.push((kind, Subject::Replica(replica.replica)));
             has_target = true;
         }

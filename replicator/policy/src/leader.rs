@@ -354,6 +354,12 @@ impl HeartbeatTable {
         self.unreliable = self.jobs.unreliable(state);
     }
 
+    /// Stops asking `volume` for seeds at once, because each attempt holds up all other new replicas.
+    pub fn record_failed_seed(&mut self, volume: VolumeId, now: Instant) {
+        self.jobs.record_failed_seed(volume, now);
+        self.unreliable.insert(volume);
+    }
+
     /// Decides which replicas to add, rebuild and remove (R27). Call it several times a second.
     pub fn replacements(&mut self, state: &State, now: Instant) -> Vec<replace::Action> {
         self.look_for_outages(state, now);

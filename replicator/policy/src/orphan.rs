@@ -7,7 +7,7 @@ use metadata::{
     Adoption, Catalog, CatalogEntry, Location, ReplicaState, Snapshot, SnapshotState, State,
 };
 use store::ReplicaInfo;
-use types::{Epoch, SnapshotId, VolumeId};
+use types::{Epoch, ReplicaId, SnapshotId, VolumeId};
 
 /// An orphan replica, or an orphan snapshot on a recorded replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,13 +44,15 @@ pub fn find(state: &State, catalog: &Catalog, present: &[ReplicaInfo]) -> Vec<Or
     orphans
 }
 
-impl Orphan {
-    /// Whether this is a replica that was never in sync, and may contain data of another volume.
-    #[must_use]
-    pub fn has_seed_data(&self) -> bool {
-        self.entry.as_ref().is_some_and(|entry| has_seed_data(&entry.volume, &self.replica))
-    }
+/// An orphan that cannot be adopted, because no user may see the data of its seed (R23).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "orphan {0} was never in sync, and may contain data of another volume; remove it with \
+     `holdfast orphan delete {0}`"
+)]
+pub struct HasSeedData(pub ReplicaId);
 
+impl Orphan {
     /// The id of the snapshot or the replica.
     #[must_use]
     pub fn id(&self) -> String {
@@ -85,16 +87,22 @@ impl Orphan {
     /// Plans the adoption of an orphan replica in its pool. The volume keeps its id and its name if
     /// they are free. Otherwise it gets the id `unused`, and a name that ends in part of the
     /// replica's id. `name` overrides the name.
-    #[must_use]
+    ///
+    /// # Errors
+    /// [`HasSeedData`].
     pub fn adoption(
         &self,
         state: &State,
         Location { node, pool }: Location,
         unused: VolumeId,
         name: Option<String>,
-    ) -> Adoption {
+    ) -> Result<Adoption, HasSeedData> {
         let found = &self.replica;
         let former = self.entry.as_ref().map(|entry| entry.volume.clone());
+        let is_seed = former.as_ref().is_some_and(|former| has_seed_data(former, found));
+        if is_seed && !found.snapshots_only {
+            return Err(HasSeedData(found.replica));
+        }
         let name = name.unwrap_or_else(|| match former.as_ref().map(|former| &former.name) {
             Some(name) if state.volume_by_name(name).is_none() => name.clone(),
             name => {
@@ -104,7 +112,7 @@ impl Orphan {
             }
         });
         let key = self.entry.as_ref().and_then(|entry| entry.key.as_ref());
-        Adoption {
+        Ok(Adoption {
             volume: if state.volumes.contains_key(&found.volume) { unused } else { found.volume },
             name,
             node,
@@ -115,6 +123,6 @@ impl Orphan {
             former,
             snapshots: found.snapshots.iter().map(|id| self.snapshot_record(*id)).collect(),
             key: key.or(state.keys.get(&found.volume)).cloned(),
-        }
+        })
     }
 }

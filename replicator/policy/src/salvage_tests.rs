@@ -164,7 +164,7 @@ fn orphan_beside_a_new_replica_is_adopted_with_its_own_snapshots() {
 
     let second = VolumeId::from_bytes([7; 16]);
     let orphans = orphan::find(&cluster.state, &catalog, from_ref(&newer));
-    let adoption = orphans[0].adoption(&cluster.state, location(1), second, None);
+    let adoption = orphans[0].adoption(&cluster.state, location(1), second, None).unwrap();
     cluster.done(Command::AdoptReplica(Box::new(adoption)));
     let adopted = &cluster.state.volumes[&second];
     assert_eq!((adopted.name.as_str(), adopted.repl), ("v-00000000", 2));

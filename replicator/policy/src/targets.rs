@@ -14,7 +14,7 @@ use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
 use metadata::{
     Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, Snapshot, State, Volume,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use types::{ErrorCode, NodeId, SnapshotId, VolumeId, format_size};
 
 /// This many relatives of a volume cost as much to look at as one pool.
@@ -159,21 +159,16 @@ impl<'s> Targets<'s> {
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
         let snapshots = request.volume.map_or(0, |volume| self.state.snapshots_of(volume).count());
-        let mut saved: BTreeMap<Location, u64> = BTreeMap::new();
-        if let Some(volume) = request.volume.and_then(|id| self.state.volumes.get(&id)) {
-            for (at, bytes) in self.family(volume).pools() {
-                let most = saved.entry(at).or_default();
-                *most = bytes.max(*most);
-            }
-        }
+        let volume = request.volume.and_then(|id| self.state.volumes.get(&id));
+        let offers = volume.map(|volume| self.family(volume).offers()).unwrap_or_default();
         for at in eligible(self.state, &request).filter(|at| !request.sharing.contains(&at.pool)) {
             obstacles.extend(self.snapshot_limit(at, snapshots).map(|it| (at, it)));
             let Some(data) = data else { continue };
-            let needed = data.bytes.saturating_sub(saved.get(&at).copied().unwrap_or(0));
+            let needed = data.bytes.saturating_sub(offers.get(&at).map_or(0, |offer| offer.saved));
             let space = || self.reservations.refusal(at, needed).map(Obstacle::Space);
             obstacles.extend(self.path(data.sender, at.node).or_else(space).map(|it| (at, it)));
         }
-        request.sharing.extend(saved.keys().map(|at| at.pool));
+        request.sharing.extend(offers.keys().map(|at| at.pool));
         request.exclude_pools.extend(obstacles.iter().map(|(at, _)| at.pool));
         place(self.state, &request).map_err(|error| {
             let nodes = shortfalls(self.state, &request);
@@ -203,7 +198,7 @@ impl<'s> Targets<'s> {
     /// What a new replica of `volume` in pool `at` should start from, if not from zeros.
     #[must_use]
     pub fn seed(&self, volume: &Volume, at: Location) -> Option<Seed> {
-        self.family(volume).seed(at)
+        self.family(volume).offers().get(&at).map(|offer| offer.seed)
     }
 
     /// The relative that is copied before `volume` gets another replica, so that the two can share.

@@ -97,9 +97,9 @@ impl Heartbeats {
         self.inner().jobs.record_step(volume, error, hostio::clock::boottime());
     }
 
-    /// See [`policy::jobs::Jobs::record_failed_seed`].
+    /// See [`policy::leader::HeartbeatTable::record_failed_seed`].
     pub(super) fn record_failed_seed(&self, volume: VolumeId) {
-        self.inner().jobs.record_failed_seed(volume, hostio::clock::boottime());
+        self.inner().record_failed_seed(volume, hostio::clock::boottime());
     }
 
     pub(super) fn look_at_jobs(&self, state: &State) {

@@ -118,14 +118,9 @@ pub(super) async fn adopt(
         (name.clone(), Command::AdoptSnapshot(Snapshot { name, replicas, ..record }))
     } else {
         let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        let adoption = orphan.adoption(&state, node.location(pool), VolumeId(Uuid::new_v4()), name);
-        if orphan.has_seed_data() && !adoption.snapshots_only {
-            return Err(Status::failed_precondition(format!(
-                "orphan {0} was never in sync, and may contain data of another volume; remove it \
-                 with `holdfast orphan delete {0}`",
-                request.id
-            )));
-        }
+        let adoption = orphan
+            .adoption(&state, node.location(pool), VolumeId(Uuid::new_v4()), name)
+            .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
         (adoption.name.clone(), Command::AdoptReplica(Box::new(adoption)))
     };
     // A command that would be refused must leave the pool unchanged.

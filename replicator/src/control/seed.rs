@@ -10,7 +10,7 @@ use policy::family::Seed;
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
-use types::{SnapshotId, VolumeId};
+use types::VolumeId;
 
 /// No other replica is added meanwhile. The leader aborts an attempt that is given up.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(15);
@@ -37,10 +37,7 @@ pub(super) async fn additional_replica(
         }
         Some(Seed::Relative(relative)) => relative,
     };
-    let taken = timeout(SNAPSHOT_TIMEOUT, take_seed(node, relative))
-        .await
-        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the snapshot took too long")));
-    match taken {
+    match with_retries(|| snapshots::take(node, relative, &Visibility::Hidden)).await {
         Ok((snapshot, guard)) => (NewReplica { seed: Some(snapshot), ..empty }, Some(guard)),
         Err(status) => {
             tracing::warn!(%volume, %relative, error = status.message(), "a new replica will not share its relative's data");
@@ -50,19 +47,55 @@ pub(super) async fn additional_replica(
     }
 }
 
-/// A relative whose rebuild has just ended may refuse a snapshot until its engine has stopped.
-async fn take_seed(
-    node: &Arc<Node>,
-    relative: VolumeId,
-) -> Result<(SnapshotId, SnapshotGuard<'_>), Status> {
-    let mut retries = 0;
-    loop {
-        match snapshots::take(node, relative, &Visibility::Hidden).await {
-            Err(status) if status.code() == Code::Unavailable && retries < RETRIES => {
-                sleep(RETRY_DELAY * (1 << retries)).await;
-                retries += 1;
+/// Repeats `take` for at most [`SNAPSHOT_TIMEOUT`]. A relative whose rebuild has just ended may refuse a
+/// snapshot until its engine has stopped.
+async fn with_retries<T, F>(mut take: impl FnMut() -> F) -> Result<T, Status>
+where
+    F: Future<Output = Result<T, Status>>,
+{
+    let attempts = async {
+        for retry in 0..RETRIES {
+            match take().await {
+                Err(status) if status.code() == Code::Unavailable => {}
+                result => return result,
             }
-            result => return result,
+            sleep(RETRY_DELAY * (1 << retry)).await;
         }
+        take().await
+    };
+    timeout(SNAPSHOT_TIMEOUT, attempts)
+        .await
+        .unwrap_or_else(|_| Err(Status::deadline_exceeded("the snapshot took too long")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use core::future::{pending, ready};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_an_unavailable_relative_is_asked_again() {
+        // The error, how often the relative gives it, and the expected attempts and result.
+        let table = [
+            (Code::Unavailable, 0, 1, Ok(())),
+            (Code::Unavailable, 2, 3, Ok(())),
+            (Code::Unavailable, u32::MAX, RETRIES + 1, Err(Code::Unavailable)),
+            (Code::ResourceExhausted, 1, 1, Err(Code::ResourceExhausted)),
+        ];
+        for (code, refusals, expected_attempts, expected) in table {
+            let mut attempts = 0;
+            let take = || {
+                attempts += 1;
+                ready(if attempts <= refusals { Err(Status::new(code, "")) } else { Ok(()) })
+            };
+            assert_eq!(with_retries(take).await.map_err(|status| status.code()), expected);
+            assert_eq!(attempts, expected_attempts, "{refusals} times {code:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn snapshot_that_hangs_times_out() {
+        let result: Result<(), Status> = with_retries(pending).await;
+        assert_eq!(result.map_err(|status| status.code()), Err(Code::DeadlineExceeded));
     }
 }

@@ -2,7 +2,10 @@
 
 use super::*;
 use crate::capacity::Pool;
+use crate::catalog::{self, Update};
+use crate::jobs::SEED_RETRY_TIMEOUT;
 use crate::leader::HeartbeatTable;
+use crate::orphan::{self, HasSeedData};
 use crate::paths::BrokenPaths;
 use crate::rebalance::{Rebalancer, Settings};
 use crate::replace::{self, Action};
@@ -14,7 +17,7 @@ use core::time::Duration;
 use metadata::{Command, Constraints, NewReplica, PoolMode};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{FamilyInfo, ReplicaInfo, Usage};
-use types::{Epoch, InSync, Incarnation, Instant, NodeId, ReplicaId};
+use types::{Epoch, InSync, Incarnation, Instant, IsrMark, NodeId, ReplicaId};
 use uuid::Uuid;
 
 const MIB: u64 = 1 << 20;
@@ -121,6 +124,15 @@ impl World {
     fn pools(&self) -> Pools {
         let of_node = |at: Location| (at.node, [(at.pool, self.usage(at))].into());
         (1..=3).map(location).map(of_node).collect()
+    }
+
+    /// A leader that has had a heartbeat from each node.
+    fn table(&self) -> HeartbeatTable {
+        let mut table = HeartbeatTable::new(Instant(0));
+        for (node, usage) in self.pools() {
+            table.record_heartbeat(self.cluster.state.nodes[&node].info(), usage, Instant(0));
+        }
+        table
     }
 
     fn take_hidden_snapshot(&mut self, volume: VolumeId) -> SnapshotId {
@@ -237,10 +249,7 @@ fn no_volume_waits_for_a_relative_whose_rebuild_is_stalled() {
     let mut world = World::new(&[1, 2]);
     world.rebuild_first();
     let state = &world.cluster.state;
-    let mut table = HeartbeatTable::new(Instant(0));
-    for (node, usage) in world.pools() {
-        table.record_heartbeat(state.nodes[&node].info(), usage, Instant(0));
-    }
+    let mut table = world.table();
     let last = state.volumes.values().last().unwrap();
     let released = (0..100).step_by(2).find(|second| {
         table.look_at_jobs(state, Instant(0).after(Duration::from_secs(*second)), 0);
@@ -271,6 +280,64 @@ fn seed_is_not_larger_than_any_snapshot_and_is_not_salvaged() {
     (smaller.snapshot, smaller.volume, smaller.size) = (SnapshotId::default(), record.volume, MIB);
     state.snapshots.insert(smaller.snapshot, smaller);
     assert!(!is_cloned(&state));
+}
+
+#[test]
+fn seeded_replica_is_adopted_only_if_it_has_been_in_sync() {
+    let mut world = World::new(&[1, 2]);
+    world.rebuild_first();
+    world.finish_resyncs();
+    while world.act(&[location(2)]) {}
+    let state = &world.cluster.state;
+    let at = location(3);
+    let Update::Write(catalog) = catalog::update(state, at, None, &[]) else {
+        panic!("a pool without a catalog gets one");
+    };
+    let new_cluster = Cluster::new().state;
+    let refusal = |found: ReplicaInfo| {
+        let orphans = orphan::find(&new_cluster, &catalog, &[found]);
+        orphans[0].adoption(&new_cluster, at, VolumeId::default(), None).err()
+    };
+    let found = |is_seeded: bool| {
+        let mut replicas = state.replicas_in(at);
+        let (record, entry) =
+            replicas.find(|(_, entry)| entry.seed.is_some() == is_seeded).unwrap();
+        ReplicaInfo {
+            volume: record.volume,
+            replica: entry.replica,
+            allocated: COMMON,
+            ..ReplicaInfo::default()
+        }
+    };
+
+    let seeded = found(true);
+    assert_eq!(refusal(seeded.clone()), Some(HasSeedData(seeded.replica)));
+    let isr = IsrMark::new(Epoch(1), 1, [seeded.replica]);
+    assert_eq!(refusal(ReplicaInfo { isr, ..seeded.clone() }), None);
+    assert_eq!(refusal(ReplicaInfo { snapshots_only: true, ..seeded }), None);
+    assert_eq!(refusal(found(false)), None);
+}
+
+#[test]
+fn relative_that_gave_no_seed_is_left_out_for_a_while() {
+    let mut world = World::new(&[1, 2]);
+    world.rebuild_first();
+    world.finish_resyncs();
+    let state = &world.cluster.state;
+    let first = state.volumes.values().next().unwrap().volume;
+    let last = state.volumes.values().last().unwrap();
+    let seed = |table: &HeartbeatTable| table.targets(state).seed(last, location(3));
+    let mut table = world.table();
+    assert_eq!(seed(&table), Some(Seed::Relative(first)));
+
+    table.record_failed_seed(first, Instant(0));
+    assert_eq!(seed(&table), None);
+    let full_copy = table.targets(state).place_another(last, vec![NodeId(1)]);
+    assert_eq!(full_copy, Some(location(3)));
+    table.look_at_jobs(state, Instant(0).after(SEED_RETRY_TIMEOUT / 2), 0);
+    assert_eq!(seed(&table), None);
+    table.look_at_jobs(state, Instant(0).after(SEED_RETRY_TIMEOUT), 0);
+    assert_eq!(seed(&table), Some(Seed::Relative(first)));
 }
 
 #[test]

@@ -9,6 +9,7 @@ use lab::postgres::Postgres;
 use nix::sys::signal::Signal;
 use std::ffi::OsString;
 use std::fs;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 const PASSPHRASE: &str = "kept through upgrades";
@@ -38,6 +39,14 @@ fn builds(test: &str) -> Option<[PathBuf; 2]> {
         return None;
     };
     Some(["old", "new"].map(|name| Path::new(&folder).join(name)))
+}
+
+/// Asks with the CLI of the release that was installed last.
+async fn wait_until_ready(lab: &lab::Lab, node: u64) {
+    let lab = lab::Lab::open(&lab.layout.dir).unwrap();
+    let is_ready =
+        async || Ok(holdfast(&lab, &["--on", &node.to_string(), "node", "ready"]).is_ok());
+    eventually("the node is ready", is_ready).await.unwrap();
 }
 
 /// PostgreSQL on an encrypted volume on node 1, with the ledger client as load.
@@ -109,11 +118,7 @@ impl Database {
             } else {
                 e2e::restart_replicator(&self.lab, node, Signal::SIGTERM).await.unwrap();
             }
-            eventually("the node is ready", async || {
-                Ok(self.run(&format!("--on {node} node ready")).is_ok())
-            })
-            .await
-            .unwrap();
+            wait_until_ready(&self.lab, node).await;
             let times = self.commits().await;
             let pause = times[first..].windows(2).map(|pair| pair[1].since(pair[0])).max().unwrap();
             println!(
@@ -218,6 +223,65 @@ async fn node_that_was_off_holds_the_version_back() {
     db.roll(&new, &[3]).await;
     db.run("cluster finalize --yes").unwrap();
     db.verify().await;
+}
+
+/// The volume has one replica, so all that is read after a move has come from the other release.
+#[tokio::test(flavor = "multi_thread")]
+async fn releases_rebuild_snapshots_from_each_other() {
+    const OLD_NODE: u64 = 1;
+    const NEW_NODE: u64 = 2;
+    const MIB: usize = 1 << 20;
+    let Some([old, new]) = builds("releases_rebuild_snapshots_from_each_other") else { return };
+    let lab = e2e::lab_with(lab::Plan { programs: Some(old), ..e2e::plan(3) }).await.unwrap();
+    let run = |command: &str| holdfast(&lab, &Vec::from_iter(command.split(' '))).unwrap();
+    run(&format!("volume create v --size 16Mi --repl 1 --prefer {OLD_NODE}"));
+    let id = lab.client(OLD_NODE).unwrap().find_volume("v").await.unwrap().volume_id;
+    lab.install(&new).unwrap();
+    e2e::restart_replicator(&lab, NEW_NODE, Signal::SIGTERM).await.unwrap();
+    wait_until_ready(&lab, NEW_NODE).await;
+
+    let mut contents = vec![0; 16 * MIB];
+    let mut snapshots = Vec::new();
+    let mut writes = 0;
+    // Each release runs the engine for each direction.
+    for engine in [OLD_NODE, NEW_NODE] {
+        for (from, to) in [(OLD_NODE, NEW_NODE), (NEW_NODE, OLD_NODE)] {
+            let case = format!("{from}-to-{to}-by-{engine}");
+            run(&format!("--on {engine} volume attach v"));
+            let attachment = lab.local_client(engine).unwrap().get_attachment(&id).await.unwrap();
+            let device = fs::File::options().write(true).open(attachment.device).unwrap();
+            for is_snapshotted in [true, true, false] {
+                writes += 1;
+                // A block of an extent that snapshots share, and a new extent.
+                for (offset, length) in [(writes * 4096, 4096), (writes * MIB, MIB)] {
+                    let part = &mut contents[offset..offset + length];
+                    part.fill(writes as u8);
+                    device.write_all_at(part, offset as u64).unwrap();
+                }
+                device.sync_all().unwrap();
+                if is_snapshotted {
+                    run(&format!("snapshot create s{writes} --volume v"));
+                    snapshots.push((format!("s{writes}"), contents.clone()));
+                }
+            }
+            drop(device);
+            run(&format!("replica move v --from {from} --to {to} --wait {}", TIMEOUT.as_secs()));
+            run("volume detach v");
+
+            let export = |source: &str| {
+                let image = lab.layout.dir.join("image");
+                run(&format!("volume export {source} --output {}", image.display()));
+                let bytes = fs::read(&image).unwrap();
+                fs::remove_file(image).unwrap();
+                bytes
+            };
+            assert!(export("v") == contents, "the volume differs after {case}");
+            for (name, expected) in &snapshots {
+                let found = export(&format!("--snapshot {name}"));
+                assert!(found == *expected, "{name} differs after {case}");
+            }
+        }
+    }
 }
 
 /// Follows "If nodes diverge" in docs/upgrade.md.

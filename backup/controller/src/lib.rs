@@ -63,6 +63,7 @@ pub async fn run(
             loop {
                 sleep(UPKEEP_INTERVAL).await;
                 upkeep::run(&api, false).await.unwrap_or_else(|error| log(&error));
+                restore::release_cancelled(&api, false).await.unwrap_or_else(|error| log(&error));
             }
         };
         tokio::join!(clean_up, full_pools::watch(&api));
@@ -81,6 +82,7 @@ async fn serve(api: &Api, changed: &Notify) {
         if pass.ended_a_run || last_upkeep.elapsed() > UPKEEP_INTERVAL {
             last_upkeep = Instant::now();
             upkeep::run(api, true).await.unwrap_or_else(|error| log(&error));
+            restore::release_cancelled(api, true).await.unwrap_or_else(|error| log(&error));
         }
         if pass.is_idle {
             let _ = timeout_at(next_minute, changed.notified()).await;

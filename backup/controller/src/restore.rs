@@ -5,6 +5,7 @@
 //! complete, and its old volume is kept under another claim.
 
 mod binding;
+mod hold;
 mod manifests;
 
 use crate::api::{Api, Error, HOLDFAST, Result, name, owned_by};
@@ -14,7 +15,7 @@ use crate::mover::Movers;
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use binding::{Binding, Replaced};
 use client::api::{ClusterView, job_report};
-use health::kubernetes::text;
+use health::kubernetes::{full_name, text};
 use health::restores::{RestorePhase, RestoreSpec};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -97,6 +98,25 @@ pub async fn advance_all(
     results
 }
 
+/// Lets go of the claims whose request was deleted. Unless backups are `enabled`, there are no requests.
+pub async fn release_cancelled(api: &Api, enabled: bool) -> Result<()> {
+    // Claims are read first, so that the request of each is seen.
+    let mut claims = api.list("/api/v1/persistentvolumeclaims", "").await?;
+    claims.retain(hold::is_held);
+    if enabled && !claims.is_empty() {
+        for request in api.list(&format!("{HOLDFAST}/backuprestores"), "").await? {
+            if request["spec"]["inPlace"] == true && status_of(&request).phase != RestorePhase::Done
+            {
+                claims.retain(|claim| request["spec"]["into"] != full_name(claim));
+            }
+        }
+    }
+    for claim in &claims {
+        hold::release(api, claim).await?;
+    }
+    Ok(())
+}
+
 /// Whether later requests for the same claim wait for this one. They do not if it cannot begin.
 fn holds_up(object: &Value) -> bool {
     let status = status_of(object);
@@ -120,6 +140,12 @@ impl Request<'_> {
         before: &Status,
         status: &mut Status,
     ) -> Result<()> {
+        if self.spec.in_place
+            && matches!(status.phase, RestorePhase::Pending | RestorePhase::Restoring)
+            && let Some(claim) = self.existing().await?
+        {
+            hold::hold(self.api, &claim).await?;
+        }
         match status.phase {
             RestorePhase::Pending => self.choose(movers, before, status).await,
             RestorePhase::Restoring => self.restore(movers, status).await,

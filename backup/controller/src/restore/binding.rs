@@ -8,7 +8,7 @@
 //! - The restored PersistentVolume is reserved for the name first. If a StatefulSet or a GitOps tool
 //!   creates the claim again before the controller does, that claim gets it.
 
-use super::manifests;
+use super::{hold, manifests};
 use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
 use crate::temporary::{claims_in, hand_over, volume_of};
 use health::kubernetes::{claims, full_name, text};
@@ -49,7 +49,7 @@ pub async fn waits_for_pods(api: &Api, claim: &Value) -> Result<Option<String>> 
         .find(|pod| pod["spec"]["nodeName"].is_string() && claims(pod).any(|used| used == wanted));
     Ok(user.map(|pod| {
         format!(
-            "the data are ready, but pod {} uses claim {wanted}; scale its workload to zero. With `whenScaled: Delete`, a StatefulSet would delete the former data, so set Retain first",
+            "the data are ready, but pod {} uses claim {wanted}; scale its workload to zero",
             name(pod)
         )
     }))
@@ -120,6 +120,7 @@ impl Binding<'_> {
             api.create(&path, kept_claim).await?;
             hand_over(api, &volume, name(kept_claim), None).await?;
         }
+        hold::release(api, old).await?;
         api.delete(&path, old).await.map(|()| None)
     }
 }

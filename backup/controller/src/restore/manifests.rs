@@ -66,6 +66,10 @@ pub fn successor(claim: &Value, backup: &Value) -> Value {
     let mut metadata = fields(&claim["metadata"], |key| {
         ["namespace", "name", "labels", "ownerReferences"].contains(&key)
     });
+    // A StatefulSet deletes a claim by making a departing pod its owner. That would delete this one too.
+    if let Some(Value::Array(owners)) = metadata.get_mut("ownerReferences") {
+        owners.retain(|owner| owner["kind"] != "Pod");
+    }
     metadata["annotations"] = fields(&claim["metadata"]["annotations"], |key| {
         !BINDING_ANNOTATIONS.iter().any(|prefix| key.starts_with(prefix))
     });
@@ -152,6 +156,8 @@ mod tests {
             "metadata": {
                 "name": "data",
                 "uid": "1",
+                "finalizers": ["holdfast.dev/restore-in-place"],
+                "ownerReferences": [{ "kind": "Pod" }, { "kind": "StatefulSet" }],
                 "labels": { "app": "pg" },
                 "annotations": { "pv.kubernetes.io/bind-completed": "yes", "gitops/id": "shop" },
             },
@@ -163,6 +169,7 @@ mod tests {
                 "name": "data",
                 "labels": { "app": "pg" },
                 "annotations": { "gitops/id": "shop" },
+                "ownerReferences": [{ "kind": "StatefulSet" }],
             });
             assert_eq!(next["metadata"], metadata);
             assert!(next["spec"]["volumeName"].is_null());

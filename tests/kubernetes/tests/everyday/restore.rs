@@ -147,6 +147,7 @@ fn restore_in_place_keeps_the_old_data(cluster: &Fixture, namespace: &Namespace)
     let request = IN_PLACE.replace("default/data-pg-0", &format!("{NAME}/data"));
     namespace.apply(&request.replace("offsite", "nas")).unwrap();
     shows(cluster, "backuprestore/undo", "scale its workload to zero");
+    shows(cluster, &format!("pvc/data -n {NAME} -o yaml"), "holdfast.dev/restore-in-place");
     assert_eq!(shell(cluster, namespace, "cat /data/note"), "third\n");
 
     kubectl(cluster, &format!("scale deployment/web -n {NAME} --replicas=0"));

@@ -55,6 +55,7 @@ fn clusters_keep_their_guarantees_under_faults() {
         ("pauses", sum.counters[Counter::Pauses] as f64, 1000.0),
         ("replicas of clones", sum.counters[Counter::Restores] as f64, 1000.0),
         ("seeded replicas", sum.counters[Counter::Seeds] as f64, 100.0),
+        ("copy-backs", sum.counters[Counter::CopyBacks] as f64, 2000.0),
         ("finalized upgrades", sum.counters[Counter::Finalizations] as f64, 200.0),
         ("reverts", sum.counters[Counter::Reverts] as f64, 300.0),
         ("lost logs", sum.counters[Counter::LostLogs] as f64, 250.0),

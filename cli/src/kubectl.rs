@@ -6,6 +6,7 @@ use serde_json::Value;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 /// Timeout of [`Kubectl::query_list`].
@@ -18,12 +19,14 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Kubectl {
     program: PathBuf,
     options: Vec<String>,
+    /// Holdfast's namespace, once it has been found.
+    pub own_namespace: OnceLock<String>,
 }
 
 impl Kubectl {
     /// `options` are put before the arguments of every invocation.
     pub fn new(program: &Path, options: Vec<String>) -> Self {
-        Self { program: program.to_owned(), options }
+        Self { program: program.to_owned(), options, own_namespace: OnceLock::new() }
     }
 
     /// A command that has not been started, for callers that need to control its streams.

@@ -29,6 +29,7 @@ mod node_job;
 mod objects;
 mod orphan;
 pub mod output;
+mod own_pods;
 mod pool;
 mod preflight;
 pub mod progress;

@@ -2,6 +2,7 @@
 //! the command is the init container of a DaemonSet: a pod is ready once its command has succeeded.
 
 use crate::kubectl::Kubectl;
+use crate::own_pods;
 use anyhow::{Context as _, Result};
 use health::kubernetes::items;
 use serde_json::{Value, json};
@@ -42,8 +43,16 @@ pub struct Installation {
 
 impl InstallationOptions {
     /// # Errors
-    /// If kubectl fails, or the image is unknown.
+    /// If kubectl fails, Holdfast is in another namespace, or the image is unknown.
     pub fn resolve(&self, kubectl: &Kubectl) -> Result<Installation> {
+        // A DaemonSet in another namespace must not choose the image of a privileged pod.
+        if let Some(namespace) = own_pods::namespace_in(&kubectl.list(&own_pods::BINDING)?)? {
+            anyhow::ensure!(
+                namespace == self.namespace,
+                "Holdfast is not installed in namespace {}; pass --namespace {namespace}",
+                self.namespace
+            );
+        }
         let installed = kubectl.find(&["daemonset", "holdfast-node", "-n", &self.namespace])?;
         self.over(&installed.unwrap_or_default()["spec"]["template"]["spec"])
     }

@@ -4,6 +4,7 @@
 //! application secrets.
 
 use crate::kubectl::Kubectl;
+use crate::own_pods;
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use health::kubernetes::{
@@ -47,6 +48,15 @@ const COMMON: &str = "kind metadata.name metadata.namespace metadata.uid metadat
 
 fn is_own(pod: &Value) -> bool {
     LABEL.split_once('=').is_some_and(|(key, value)| pod["metadata"]["labels"][key] == value)
+}
+
+/// Keeps a tenant's pod from passing for one of Holdfast, whose status and logs are collected.
+fn remove_false_labels(objects: &mut [Value], own_namespace: Option<&str>) {
+    for pod in objects.iter_mut().filter(|object| object["kind"] == "Pod" && is_own(object)) {
+        if pod["metadata"]["namespace"].as_str() != own_namespace {
+            pod["metadata"]["labels"] = json!({});
+        }
+    }
 }
 
 /// The parts of `value` at `paths`.
@@ -93,9 +103,10 @@ pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubern
     let (objects, schedules) = tokio::join!(kubectl.query_list(&kinds), kubectl.query_list(&ours));
     // These kinds do not exist if backups are disabled.
     let schedules = schedules.unwrap_or_default();
-    let objects = objects?.iter().chain(&schedules).map(reduce).collect();
-    let mut unready =
-        containers(&kubectl.query_list(&["pods", "--all-namespaces", "-l", LABEL]).await?);
+    let mut objects = objects?;
+    remove_false_labels(&mut objects, own_pods::namespace(kubectl).await?);
+    let objects = objects.iter().chain(&schedules).map(reduce).collect();
+    let mut unready = containers(&own_pods::list(kubectl).await?);
     unready.retain(|container| !container.ready && !container.previous);
     let tails = logs(kubectl, unready, LOG_TAIL).filter_map(async |(container, log)| {
         Some(LogTail { log: log.ok()?, container: container.path(), node: container.node })
@@ -209,5 +220,19 @@ mod tests {
         keep_storage(&mut kubernetes);
         let all = json!(kubernetes).to_string();
         assert_eq!((all.matches("planted").count(), all.matches("kept").count()), (0, 3), "{all}");
+    }
+
+    #[test]
+    fn logs_are_read_only_in_holdfasts_namespace() {
+        let mut pods = ["storage", "shop"].map(|namespace| {
+        json!({
+                "kind": "Pod",
+                "metadata": { "namespace": namespace, "labels": { "app.kubernetes.io/name": "holdfast" } },
+                "status": { "containerStatuses": [{ "restartCount": 0 }] },
+            })
+    });
+        remove_false_labels(&mut pods, Some("storage"));
+        let namespaces = containers(&pods).into_iter().map(|container| container.namespace);
+        assert_eq!(Vec::from_iter(namespaces), ["storage"]);
     }
 }

@@ -5,6 +5,7 @@
 //! `HOLDFAST_ENDPOINTS` points to the local replicator.
 
 use crate::kubectl::Kubectl;
+use crate::own_pods;
 use crate::progress::INTERRUPTED;
 use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, anyhow};
@@ -70,9 +71,9 @@ pub(crate) async fn run_on_volume_node(
     let mut exec = vec!["exec", "-n", &namespace, &pod, "-c", "replicator", "--", "holdfast"];
     exec.extend(arguments.iter().map(String::as_str).chain(["--which-node"]));
     let node = kubectl.query(&exec, EXEC_TIMEOUT).await?.trim().to_owned();
-    let on_node = format!("--field-selector=spec.nodeName={node}");
-    let list = ["pods", "-n", &namespace, "-l", &node_pod_selector(), &on_node];
-    let pod = running_pods(&kubectl.query_list(&list).await?, &[]).pop().with_context(|| {
+    let mut pods = own_pods::replicators(kubectl).await?;
+    pods.retain(|pod| pod["spec"]["nodeName"] == node);
+    let pod = running_pods(&pods, &[]).pop().with_context(|| {
         format!("Holdfast is not running on node {node}; run `holdfast why node/{node}`")
     })?;
     run_in(kubectl, pod, &arguments)
@@ -90,11 +91,6 @@ fn forwarded(command_line: impl Iterator<Item = String>) -> Vec<String> {
         }
     }
     kept
-}
-
-/// The label selector of the pods that run a replicator.
-fn node_pod_selector() -> String {
-    format!("{LABEL},app.kubernetes.io/component=node")
 }
 
 /// Finds a pod that can reach the leader.
@@ -137,10 +133,8 @@ pub(crate) async fn gather<T: DeserializeOwned>(
     depth: &str,
     complete: impl Fn(&T) -> bool,
 ) -> Result<(Pod, T)> {
-    let label = node_pod_selector();
-    let pods = ["pods", "--all-namespaces", "-l", &label];
     let (pods, nodes) =
-        tokio::try_join!(kubectl.query_list(&pods), kubectl.query_list(&["nodes"]))?;
+        tokio::try_join!(own_pods::replicators(kubectl), kubectl.query_list(&["nodes"]))?;
     let option = timeout_seconds.map(|seconds| format!("--timeout={seconds}"));
     let limit = EXEC_TIMEOUT.saturating_add(Duration::from_secs(timeout_seconds.unwrap_or(0)));
     let exec = async |pod: Pod| {
@@ -153,7 +147,7 @@ pub(crate) async fn gather<T: DeserializeOwned>(
     let mut started: FuturesUnordered<_> = waiting.by_ref().take(INITIAL_PODS).collect();
     let mut best = Err(anyhow!(
         "no Holdfast pod is running in this Kubernetes cluster; check with \
-         `kubectl get pods --all-namespaces -l {label}`"
+         `kubectl get pods --all-namespaces -l {LABEL}`"
     ));
     loop {
         match timeout(HEDGE_DELAY, started.next()).await {

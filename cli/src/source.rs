@@ -5,12 +5,12 @@ use crate::archive::{self, KUBERNETES, STATE};
 use crate::kubectl::Kubectl;
 use crate::output::Output;
 use crate::target::{Target, TargetOptions};
-use crate::{objects, remote};
+use crate::{objects, own_pods, remote};
 use anyhow::Result;
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::binding::{is_live, usable};
-use health::kubernetes::{Kubernetes, LABEL, text};
+use health::kubernetes::{Kubernetes, text};
 use health::{OBSERVE_TIMEOUT, Observation, Observer, startup};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -135,7 +135,7 @@ impl Source {
 
 /// Finds [`Observation::stuck_pods`]. Logs and Events are fetched only if there are any.
 async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String, String)>> {
-    let mut pods = kubectl.query_list(&["pods", "--all-namespaces", "-l", LABEL]).await?;
+    let mut pods = own_pods::list(kubectl).await?;
     let Some(first) = pods.first() else { return Ok(Vec::new()) };
     let namespace = text(first, "/metadata/namespace").to_owned();
     let created =

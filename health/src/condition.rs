@@ -179,6 +179,11 @@ conditions! {
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
         "Start NODE or its replicator, or put its disk into a new node. If both are gone \
          permanently, run `holdfast node remove NODE --force`.";
+    PodsNotMoved, Degraded, "a node is down and its pods were not moved",
+        "Another node could serve their volumes. A pod is pinned, has no controller or waits for its \
+         failover delay, or the failover controller does not work.",
+        "If this lasts for more than a few seconds, run `holdfast why` with the claim, and read the \
+         log of the container `controller` in the `holdfast-controller` pods.";
     NodeRejoining, Degraded, "a node is rejoining",
         "Its Raft log is lost, was rolled back, or is from before a forced recovery.",
         "Wait: NODE gets a new log from the leader by itself. If this persists, its replicator's \

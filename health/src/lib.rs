@@ -36,7 +36,9 @@ pub use cause::Cause;
 pub use condition::{Condition, Health};
 pub use contents::Contents;
 pub use damage::describe_lost;
-pub use observation::{Observation, Progress, in_sync, label, size, used_percent};
+pub use observation::{
+    Observation, Progress, awaiting_failover, in_sync, label, size, used_percent,
+};
 pub use observer::{OBSERVE_TIMEOUT, Observer};
 pub use resolver::NodeResolver;
 pub use verdict::{Reason, Verdict, assess};

@@ -119,3 +119,17 @@ pub fn used_percent(report: &GetNodeResponse) -> u64 {
     let used = report.pool_bytes.saturating_sub(report.pool_free_bytes);
     used.saturating_mul(100).checked_div(report.pool_bytes).unwrap_or(0)
 }
+
+/// The volumes of claims that another node could serve, but that were last used on `node`, which is
+/// down.
+pub fn awaiting_failover<'c>(cluster: &'c GetClusterResponse, node: &Node) -> Vec<&'c Volume> {
+    if node.state() != client::api::NodeState::Down {
+        return Vec::new();
+    }
+    let awaits = |volume: &&Volume| {
+        [volume.attached_node, volume.fenced_node].contains(&node.node)
+            && !volume.claim.is_empty()
+            && in_sync(volume) > 0
+    };
+    cluster.volumes.iter().filter(awaits).collect()
+}

@@ -4,7 +4,7 @@ use crate::condition::{Condition, Health};
 use crate::contents::NEARLY_FULL_PERCENT;
 use crate::damage;
 use crate::filesystems::of_filesystems;
-use crate::observation::{Observation, in_sync, label};
+use crate::observation::{Observation, awaiting_failover, in_sync, label};
 use crate::paths::{self, Path};
 use client::api::{
     Attachment, GetNodeResponse, Node, NodeState, Pool, PoolMode, PoolState, RaftRole,
@@ -110,6 +110,7 @@ pub fn assess(seen: &Observation) -> Verdict {
         reasons.extend(of_pools(seen, node));
         let found = of_node(seen, node)
             .into_iter()
+            .chain(unmoved_pods(seen, node))
             .chain(duplicates(seen, node))
             .chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
@@ -289,6 +290,18 @@ fn quorum(seen: &Observation) -> Option<Reason> {
     let up = voters.filter(|node| node.state() == NodeState::Up).count();
     let text = format!("the quorum is at risk: only {up} of {all} voters are up");
     (up < all && up == all / 2 + 1).then(|| Reason::new(Condition::QuorumAtRisk, text))
+}
+
+fn unmoved_pods(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
+    let volumes = awaiting_failover(&seen.cluster, node);
+    if volumes.is_empty() {
+        return None;
+    }
+    let claims = abridged(volumes.into_iter().map(label));
+    Some((
+        Condition::PodsNotMoved,
+        format!("the pods of {claims} were not moved off {}", node.name),
+    ))
 }
 
 fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {

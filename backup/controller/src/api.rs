@@ -64,7 +64,9 @@ impl Api {
         request: core::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>,
     ) -> Result<Value> {
         let call = async {
-            self.kubernetes.client().request(request.map_err(kube::Error::BuildRequest)?).await
+            let request = request.map_err(kube::Error::BuildRequest)?;
+            let json = self.kubernetes.client().request_text(request).await?;
+            k8s::parse_untyped(&json).map_err(kube::Error::SerdeError)
         };
         tokio::time::timeout(CALL_TIMEOUT, call)
             .await?

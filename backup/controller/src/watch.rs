@@ -1,6 +1,7 @@
 //! Tells the loop when an object that it acts on has changed.
 
 use futures::{StreamExt as _, stream};
+use k8s::Decoded;
 use kube::Api;
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::runtime::{WatchStreamExt as _, watcher};
@@ -16,7 +17,8 @@ pub async fn notify_of_changes(client: kube::Client, changed: &Notify) {
             .map(|kind| GroupVersionKind::gvk("holdfast.dev", "v1alpha1", kind));
     let kinds = ours.into_iter().chain([GroupVersionKind::gvk("", "v1", "PersistentVolumeClaim")]);
     let mut events = stream::select_all(kinds.map(|kind| {
-        let objects = Api::<DynamicObject>::all_with(client.clone(), &ApiResource::from_gvk(&kind));
+        let objects =
+            Api::<Decoded<DynamicObject>>::all_with(client.clone(), &ApiResource::from_gvk(&kind));
         watcher(objects, watcher::Config::default().timeout(WATCH_TIMEOUT_SECONDS))
             .default_backoff()
             .boxed()

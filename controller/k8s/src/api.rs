@@ -1,6 +1,7 @@
 //! Calls to the Kubernetes API. Each has a timeout and is idempotent.
 
 use crate::cache::Cache;
+use crate::decode::Decoded;
 use crate::event::EventSpec;
 use crate::views::{
     ClaimView, FENCED_TAINT, HealthLabels, NodeView, PodId, PodView, RECLAIM_ANNOTATION, Reclaim,
@@ -19,7 +20,7 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::runtime::{WatchStreamExt, watcher};
-use kube::{Api, Client, Config};
+use kube::{Api, Client, Config, Resource as _};
 use std::path::Path;
 use thiserror::Error;
 use tokio::time::timeout;
@@ -171,16 +172,20 @@ impl Kubernetes {
     /// Keeps `nodes` up to date. Never returns.
     pub async fn watch_nodes(self, nodes: Cache<NodeView>) {
         let config = watcher::Config::default().timeout(WATCH_TIMEOUT_SECONDS);
-        let events = watcher(Api::<Node>::all(self.client), config).default_backoff().boxed();
-        nodes.follow(events, |node| Some(NodeView::from(node))).await;
+        let events =
+            watcher(Api::<Decoded<Node>>::all(self.client), config).default_backoff().boxed();
+        // A node that is missing from the cache would be removed from the cluster once it is down.
+        nodes
+            .follow(events, |node| Some(node.or_warn().map(NodeView::from).unwrap_or_default()))
+            .await;
     }
 
     /// Keeps `claims` up to date, keyed by the name of their PersistentVolume. Never returns.
     pub async fn watch_claims(self, claims: Cache<ClaimView>) {
         let config = watcher::Config::default().timeout(WATCH_TIMEOUT_SECONDS);
-        let volumes = Api::<PersistentVolume>::all(self.client);
+        let volumes = Api::<Decoded<PersistentVolume>>::all(self.client);
         let events = watcher(volumes, config).default_backoff().boxed();
-        claims.follow(events, ClaimView::of).await;
+        claims.follow(events, |volume| ClaimView::of(volume.or_warn()?)).await;
     }
 
     /// Keeps `pods` up to date with the scheduled, unfinished pods that mount a claim.
@@ -190,13 +195,15 @@ impl Kubernetes {
     pub async fn watch_pods_with_claims(self, pods: Cache<PodView>) {
         let scheduled = "spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed";
         let config = watcher::Config::default().fields(scheduled).timeout(WATCH_TIMEOUT_SECONDS);
-        let events = watcher(Api::<Pod>::all(self.client), config).take_while(|event| {
+        let events = watcher(Api::<Decoded<Pod>>::all(self.client), config).take_while(|event| {
             if let Err(error) = event {
                 tracing::warn!(%error, "the watch of pods failed");
             }
             core::future::ready(event.is_ok())
         });
-        let reduce = |pod: &Pod| Some(PodView::from(pod)).filter(|pod| !pod.claims.is_empty());
+        let reduce = |pod: &Decoded<Pod>| {
+            pod.or_warn().map(PodView::from).filter(|pod| !pod.claims.is_empty())
+        };
         pods.follow(events.boxed(), reduce).await;
     }
 
@@ -206,7 +213,7 @@ impl Kubernetes {
     /// [`CallError`].
     pub async fn pods_on(&self, node: &str) -> Result<Vec<PodView>, CallError> {
         let which = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods = Api::<Pod>::all(self.client.clone());
+        let pods = Api::<Decoded<Pod>>::all(self.client.clone());
         let pods = with_timeout("list pods", pods.list(&which)).await?;
         Ok(pods.items.iter().map(PodView::from).collect())
     }
@@ -216,21 +223,22 @@ impl Kubernetes {
     /// # Errors
     /// [`CallError`].
     pub async fn pods_in(&self, namespace: &str) -> Result<Vec<PodView>, CallError> {
-        let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        let pods = Api::<Decoded<Pod>>::namespaced(self.client.clone(), namespace);
         let pods = with_timeout("list pods", pods.list(&ListParams::default().match_any())).await?;
         Ok(pods.items.iter().map(PodView::from).collect())
     }
 
     /// Lists the pending pods, scheduled or not, from the API server's cache. Terminating pods are
-    /// omitted.
+    /// omitted, and so are those that cannot be decoded. Each has only the fields that `decode` lists.
     ///
     /// # Errors
     /// [`CallError`].
     pub async fn pending(&self) -> Result<Vec<Pod>, CallError> {
         let which = ListParams::default().fields("status.phase=Pending").match_any();
-        let pods = Api::<Pod>::all(self.client.clone());
+        let pods = Api::<Decoded<Pod>>::all(self.client.clone());
         let pods = with_timeout("list pods", pods.list(&which)).await?;
-        Ok(pods.items.into_iter().filter(|pod| pod.metadata.deletion_timestamp.is_none()).collect())
+        let pods = pods.items.into_iter().filter_map(|pod| pod.fields.ok());
+        Ok(pods.filter(|pod| pod.metadata.deletion_timestamp.is_none()).collect())
     }
 
     /// Adds the certificate `pem` to the `caBundle` of each webhook in the configuration `name`.
@@ -285,8 +293,13 @@ impl Kubernetes {
             }),
             ..DeleteParams::default()
         };
-        let pods = Api::<Pod>::namespaced(self.client.clone(), &pod.namespace);
-        match with_timeout("delete pod", pods.delete(&pod.name, &how)).await {
+        let pods = kube::core::Request::new(Pod::url_path(&(), Some(&pod.namespace)));
+        // The response is the pod, which need not be decoded.
+        let deleting = async {
+            let request = pods.delete(&pod.name, &how).map_err(kube::Error::BuildRequest)?;
+            self.client.request_text(request).await
+        };
+        match with_timeout("delete pod", deleting).await {
             Ok(_) => Ok(Deletion::Deleted),
             // The pod does not exist, or has a different UID.
             Err(error) if matches!(error.code(), Some(404 | 409)) => Ok(Deletion::Gone),
@@ -334,11 +347,12 @@ impl Kubernetes {
         name: &str,
         change: impl Fn(&mut Vec<Taint>) -> bool,
     ) -> Result<bool, CallError> {
-        let nodes = Api::<Node>::all(self.client.clone());
+        let nodes = Api::<Decoded<Node>>::all(self.client.clone());
         let mut tries = 0;
         loop {
             tries += 1;
-            let node = with_timeout("get node", nodes.get(name)).await?;
+            let node =
+                with_timeout("get node", async { nodes.get(name).await?.required() }).await?;
             let mut taints = node.spec.and_then(|spec| spec.taints).unwrap_or_default();
             if !change(&mut taints) {
                 return Ok(false);
@@ -361,7 +375,7 @@ impl Kubernetes {
     /// # Errors
     /// [`CallError`].
     pub async fn reclaim(&self, reclaim: &Reclaim) -> Result<(), CallError> {
-        let volumes = Api::<PersistentVolume>::all(self.client.clone());
+        let volumes = Api::<Decoded<PersistentVolume>>::all(self.client.clone());
         let patch = Patch::Merge(serde_json::json!({
             "metadata": { "annotations": { RECLAIM_ANNOTATION: null } },
             "spec": { "persistentVolumeReclaimPolicy": reclaim.policy },
@@ -386,8 +400,10 @@ impl Kubernetes {
         claim: &ClaimView,
         health: &VolumeHealthStatus,
     ) -> Result<(), CallError> {
-        let claims =
-            Api::<PersistentVolumeClaim>::namespaced(self.client.clone(), &claim.namespace);
+        let claims = Api::<Decoded<PersistentVolumeClaim>>::namespaced(
+            self.client.clone(),
+            &claim.namespace,
+        );
         let patch = Patch::Merge(serde_json::json!({
             "metadata": { "uid": claim.uid },
             "status": { "healthStatus": health },
@@ -411,7 +427,7 @@ impl Kubernetes {
         volume: &VolumeView,
         labels: &HealthLabels,
     ) -> Result<bool, CallError> {
-        let volumes = Api::<PersistentVolume>::all(self.client.clone());
+        let volumes = Api::<Decoded<PersistentVolume>>::all(self.client.clone());
         let patch = Patch::Merge(serde_json::json!({ "metadata": {
             "resourceVersion": volume.version,
             "labels": { HealthLabels::HEALTH: labels.health, HealthLabels::REPLICAS: labels.replicas },

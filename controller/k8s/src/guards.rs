@@ -165,11 +165,7 @@ fn ignore_conflict<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
 }
 
 fn guard(pod: &Pod) -> Guard {
-    let id = PodId {
-        namespace: pod.namespace().unwrap_or_default(),
-        name: pod.name_any(),
-        uid: pod.uid().unwrap_or_default(),
-    };
+    let id = PodId::of(pod);
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).unwrap_or_default();
     Guard { id, node, is_outdated: false }
 }

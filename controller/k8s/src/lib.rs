@@ -7,6 +7,7 @@
 mod affinity;
 mod api;
 mod cache;
+mod decode;
 mod event;
 mod guards;
 mod provisioning;
@@ -16,6 +17,7 @@ mod views;
 pub use affinity::{AllowedNodes, PINNED_NODE, names_its_node, unpin};
 pub use api::{CallError, ConnectError, Deletion, Kubernetes};
 pub use cache::Cache;
+pub use decode::{Decoded, parse_untyped};
 pub use event::{EventSpec, EventTarget};
 pub use guards::{Guard, Guards, Versioned};
 pub use state::{Published, View, Volumes, can_serve, is_down, is_up};

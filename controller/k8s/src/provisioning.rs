@@ -1,6 +1,7 @@
 //! Reads the facts about a new claim that csi-provisioner does not pass to CreateVolume.
 
 use crate::api::{CallError, Kubernetes, with_timeout};
+use crate::decode::Decoded;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kube::{Api, ResourceExt as _};
@@ -19,8 +20,9 @@ impl Kubernetes {
         namespace: &str,
         name: &str,
     ) -> Result<Option<NewClaim>, CallError> {
-        let claims = Api::<PersistentVolumeClaim>::namespaced(self.client(), namespace);
-        let Some(claim) = with_timeout("get claim", claims.get_opt(name)).await? else {
+        let claims = Api::<Decoded<PersistentVolumeClaim>>::namespaced(self.client(), namespace);
+        let reading = async { claims.get_opt(name).await?.map(Decoded::required).transpose() };
+        let Some(claim) = with_timeout("get claim", reading).await? else {
             return Ok(None);
         };
         let in_spec = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.as_ref());

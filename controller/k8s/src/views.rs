@@ -1,6 +1,7 @@
 //! Reduced views of Kubernetes objects, with only the fields that the controllers use.
 
 use crate::affinity::AllowedNodes;
+use crate::decode::Decoded;
 use core::time::Duration;
 use csi_common::{FAILOVER_DELAY, PLUGIN_NAME, RequestError, failover_delay};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod, PodStatus, Taint};
@@ -85,6 +86,16 @@ pub struct PodId {
     pub uid: String,
 }
 
+impl PodId {
+    pub(crate) fn of(pod: &impl kube::Resource) -> Self {
+        Self {
+            namespace: pod.namespace().unwrap_or_default(),
+            name: pod.meta().name.clone().unwrap_or_default(),
+            uid: pod.uid().unwrap_or_default(),
+        }
+    }
+}
+
 /// The parts of a pod that failover and placement use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodView {
@@ -113,6 +124,19 @@ pub struct PodView {
     /// The pod was force-deleted and only finalizers keep it, so deleting it again has no effect.
     pub force_deleted: bool,
     pub phase: Phase,
+    /// Why the pod cannot be decoded. Only its `id` is known then.
+    pub decode_error: Option<String>,
+}
+
+impl From<&Decoded<Pod>> for PodView {
+    fn from(pod: &Decoded<Pod>) -> Self {
+        match &pod.fields {
+            Ok(fields) => fields.into(),
+            Err(error) => {
+                Self { id: PodId::of(pod), decode_error: Some(error.clone()), ..Self::default() }
+            }
+        }
+    }
 }
 
 impl From<&Pod> for PodView {
@@ -159,11 +183,8 @@ impl From<&Pod> for PodView {
                 _ if pod.status.as_ref().is_some_and(has_started) => Phase::Running,
                 _ => Phase::Pending,
             },
-            id: PodId {
-                namespace: meta.namespace.clone().unwrap_or_default(),
-                name,
-                uid: meta.uid.clone().unwrap_or_default(),
-            },
+            id: PodId::of(pod),
+            decode_error: None,
         }
     }
 }

@@ -26,6 +26,10 @@ pub fn write(text: &mut Text, cluster: &GetClusterResponse) {
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| (Labels::node(&node.name), node)).collect();
     let help = "Whether the node is up.";
     text.each("node_up", help, &nodes, |node| u8::from(node.state() == NodeState::Up));
+    let help = "Number of claims whose pods were not moved off the node, although it is down.";
+    text.each("node_volumes_awaiting_failover", help, &nodes, |node| {
+        health::awaiting_failover(cluster, node).len()
+    });
     let help = "Whether the node is a Raft voter.";
     text.each("raft_voter", help, &nodes, |node| u8::from(node.raft_role() == RaftRole::Voter));
 }

@@ -135,6 +135,8 @@ tests:
   - {series: 'holdfast_node_up{node="healthy",pod="a"}', values: 1+0x12}
   - {series: 'holdfast_node_scrape_success{node="healthy",pod="a"}', values: 1+0x12}
   - {series: 'holdfast_node_scrape_success{node="healthy",pod="cut"}', values: 0+0x12}
+  - {series: 'holdfast_node_volumes_awaiting_failover{node="down"}', values: 2+0x12}
+  - {series: 'holdfast_node_volumes_awaiting_failover{node="moving"}', values: 0+0x11 1}
   - {series: 'holdfast_raft_term{node="healthy"}', values: 40 41+0x11}
   - {series: 'holdfast_raft_term{node="new"}', values: 0 41+0x11}
   - {series: 'holdfast_certificate_not_before_timestamp_seconds{node="old",certificate="node"}', values: -90000+0x12}
@@ -146,6 +148,7 @@ tests:
     eval_time: 12m
     exp_samples:
     - {value: 1, labels: '{alertname="HoldfastNodeDown",node="down"}'}
+    - {value: 1, labels: '{alertname="HoldfastPodsNotMoved",node="down"}'}
     - {value: 1, labels: '{alertname="HoldfastNodeNotScraped",node="silent"}'}
     - {value: 1, labels: '{alertname="HoldfastCertificateExpiring",node="old",certificate="node"}'}
 

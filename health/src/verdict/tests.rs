@@ -224,3 +224,16 @@ fn snapshots_of_a_deleted_volume_are_assessed_too() {
     assert!(reasons[0].text.contains("at byte 4096 of snapshot monday"), "{}", reasons[0].text);
     assert_eq!(reasons[0].next, DELETE_SNAPSHOTS);
 }
+
+#[test]
+fn pods_are_reported_as_not_moved_only_if_they_could_move() {
+    for (down, expected) in [(&[1][..], true), (&[2], false), (&[1, 2], false)] {
+        let mut seen = healthy();
+        for node in down {
+            take_down(&mut seen, *node);
+        }
+        let reasons = assess(&seen).reasons;
+        let found = reasons.iter().any(|reason| reason.condition == Condition::PodsNotMoved);
+        assert_eq!(found, expected, "{down:?}");
+    }
+}

@@ -25,6 +25,14 @@ impl<'a> Round<'a> {
         }
         let tainted = self.taint(name);
         for pod in observed.pods.get(name).into_iter().flatten() {
+            if let Some(error) = &pod.decode_error {
+                let text = format!(
+                    "node {name} is down, but this pod cannot be decoded and is not moved: {error}"
+                );
+                let subject = EventTarget::Pod(pod.id.clone());
+                self.emit(subject, ErrorCode::FailoverBlocked.name(), text, Duration::ZERO);
+                continue;
+            }
             let Some(mut verdict) = self.verdict(pod, name, forced) else { continue };
             if !matches!(verdict, Err(Blocked::Never(_))) {
                 match self.volumes_to_fence(pod, name, forced) {

@@ -463,3 +463,15 @@ fn the_newest_certificates_are_trusted() {
     assert_eq!(bundle, (1..=MAX_TRUSTED).map(pem).collect::<String>());
     assert_eq!(add_to_bundle("garbage", &pem(7)).unwrap(), pem(7));
 }
+
+#[tokio::test]
+async fn pod_that_cannot_be_decoded_hides_no_other() {
+    let volumes = json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "data" } }]);
+    let used = json!({ "metadata": { "name": "a" }, "spec": { "volumes": "of a new type" } });
+    let unused = json!({ "spec": { "volumes": volumes, "priority": "of a new type" } });
+    let list = json!({ "metadata": {}, "items": [used, unused] });
+    let (_, pods) = served(vec![(200, list)], async |k| k.pods_on("n1").await).await;
+    let pods = pods.unwrap();
+    assert!(pods[0].id.name == "a" && pods[0].decode_error.is_some(), "{pods:?}");
+    assert_eq!(pods[1].claims, ["data"]);
+}

@@ -114,6 +114,13 @@ groups:
     annotations:
       summary: Node {{ $labels.node }} is down.
       description: Check the machine, its network and its holdfast-node pod.
+  - alert: HoldfastPodsNotMoved
+    expr: max by (node) (holdfast_node_volumes_awaiting_failover) > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: Node {{ $labels.node }} is down, and its pods were not moved.
+      description: Run `holdfast status` to see their claims, and `holdfast why` with one of them.
   - alert: HoldfastNodeNotScraped
     expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
     for: 10m

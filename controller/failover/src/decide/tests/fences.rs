@@ -43,6 +43,7 @@ fn pod_that_stays_keeps_all_of_its_volumes() {
     let rows: &[Row] = &[
         ("it moves", |_| {}, "fence v1, fence v2"),
         ("opted out", |o| the_pod(o).opted_out = true, BLOCKED),
+        ("not decoded", |o| the_pod(o).decode_error = Some("a new type".into()), BLOCKED),
         ("no controller", |o| the_pod(o).controller = None, BLOCKED),
         ("a DaemonSet's", |o| the_pod(o).controller = Some("DaemonSet".into()), BLOCKED),
         ("one replica of the first", |o| v1(o).replicas.truncate(1), BLOCKED),

@@ -17,6 +17,10 @@ use thiserror::Error;
 pub const HOLDFAST: &str = "/apis/holdfast.dev/v1alpha1";
 pub const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long one pass works on a step of a schedule, or on the restores of one namespace.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most bytes in the name of an object.
+const MAX_NAME: usize = 253;
 
 pub type Result<T> = core::result::Result<T, Error>;
 
@@ -32,6 +36,8 @@ pub enum Error {
     Kubernetes(Box<kube::Error>),
     #[error("the Kubernetes API did not answer")]
     Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("the step has not finished within {} s", STEP_TIMEOUT.as_secs())]
+    StepTimeout,
     #[error("{}", .0.message())]
     Cluster(#[from] client::Error),
     #[error("cannot issue a certificate: {0}")]
@@ -42,7 +48,7 @@ impl Error {
     /// Whether the user has to act, for example because a quota or a policy refuses an object.
     pub fn is_lasting(&self) -> bool {
         matches!(self, Self::Failed(_) | Self::Suspicious(_))
-            || [400, 403, 422].into_iter().any(|code| self.has_status(code))
+            || [400, 403, 413, 422].into_iter().any(|code| self.has_status(code))
     }
 
     pub fn has_status(&self, code: u16) -> bool {
@@ -182,6 +188,11 @@ impl Api {
     }
 }
 
+/// Keeps `work` from holding up the rest of a pass. It must be safe to interrupt and repeat.
+pub async fn with_deadline<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::time::timeout(STEP_TIMEOUT, work).await.unwrap_or(Err(Error::StepTimeout))
+}
+
 fn unless(status: u16, result: Result<Value>) -> Result<Option<Value>> {
     match result {
         Err(error) if error.has_status(status) => Ok(None),
@@ -214,7 +225,9 @@ pub fn owned_by(api: &str, kind: &str, owner: &Value) -> Value {
 /// A name may come from a tenant's object, and becomes a part of a URL.
 fn is_object_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
-    name.starts_with(|first: char| first.is_ascii_alphanumeric()) && name.bytes().all(is_allowed)
+    name.len() <= MAX_NAME
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(is_allowed)
 }
 
 #[cfg(test)]
@@ -224,7 +237,7 @@ mod tests {
     #[test]
     fn only_a_name_is_put_into_a_url() {
         assert!(is_object_name("pvc-0a.data"));
-        for text in ["", "a b", "a/b", "a?b", ".."] {
+        for text in ["", "a b", "a/b", "a?b", "..", &"a".repeat(MAX_NAME + 1)] {
             assert!(!is_object_name(text), "{text}");
         }
     }

@@ -22,6 +22,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(120);
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
+/// In bytes. An error may quote a tenant's object, and all steps share one status.
+const MAX_ERROR: usize = 1024;
 /// A recorded time that is further ahead than this comes from a wrong clock.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(300);
 
@@ -247,7 +249,8 @@ fn start_steps(spec: &Spec, status: &mut Status, now: Timestamp) {
     }
 }
 
-/// The indexes of the steps that could start. Those that have failed come last.
+/// The indexes of the steps that could start. Those that have failed come last. Namespaces take turns,
+/// so that one with many claims does not keep the others waiting.
 fn ready_steps(steps: &[Step], now: Timestamp) -> Vec<usize> {
     // A volume's backups are taken in order, because each is compared with the one before.
     let mut earlier = BTreeSet::new();
@@ -261,7 +264,19 @@ fn ready_steps(steps: &[Step], now: Timestamp) -> Vec<usize> {
         earlier.extend(step.claims.values());
     }
     ready.sort_by_key(|index| steps[*index].failures > 0);
-    ready
+    let mut turns = BTreeMap::<&str, usize>::new();
+    for step in steps.iter().filter(|step| step.running) {
+        *turns.entry(step.namespace()).or_default() += 1;
+    }
+    let mut ranked = Vec::new();
+    for index in ready {
+        let step = &steps[index];
+        let turn = turns.entry(step.namespace()).or_default();
+        ranked.push((step.failures > 0, *turn, index));
+        *turn += 1;
+    }
+    ranked.sort_unstable();
+    ranked.into_iter().map(|(_, _, index)| index).collect()
 }
 
 fn describe_progress(status: &Status) -> String {
@@ -282,6 +297,11 @@ fn describe_progress(status: &Status) -> String {
 }
 
 impl Step {
+    /// That of its claims; empty for maintenance.
+    fn namespace(&self) -> &str {
+        self.title().split_once('/').map_or("", |(namespace, _)| namespace)
+    }
+
     fn record_progress(&mut self, progress: Option<String>, now: Timestamp) {
         self.has_begun = true;
         if self.blocked_time.take().is_some() {
@@ -299,7 +319,8 @@ impl Step {
         self.progress = progress;
     }
 
-    fn fail(&mut self, error: String, now: Timestamp) {
+    fn fail(&mut self, mut error: String, now: Timestamp) {
+        error.truncate(error.floor_char_boundary(MAX_ERROR));
         self.pause();
         self.failures = self.failures.saturating_add(1);
         self.retry_time = Some(now + backoff(self.failures));

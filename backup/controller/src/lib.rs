@@ -9,6 +9,7 @@ mod api;
 mod claims;
 mod decide;
 mod full_pools;
+mod labels;
 mod listing;
 mod lookup;
 mod mover;
@@ -24,7 +25,7 @@ mod timetable;
 mod upkeep;
 mod watch;
 
-use api::{Api, Error, HOLDFAST, Result};
+use api::{Api, Error, Result};
 use client::Client;
 use client::api::job_report::Subject;
 use client::api::{JobReport, ReportJobsRequest};
@@ -119,10 +120,8 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
         has_running_steps |= status.is_running();
         results.push(result.map(|status| status != before && !status.is_running()));
     }
-    for source in api.list(&format!("{HOLDFAST}/backupsources"), "").await? {
-        results.push(
-            populate::claims_of(api, &mut movers, &source, &mut failures).await.map(|()| false),
-        );
+    for error in populate::advance_all(api, &mut movers, &mut failures).await {
+        results.push(Err(error));
     }
     let mut requests = restore::advance_all(api, &mut movers, &mut failures).await;
     requests.extend(listing::advance_all(api, &mut movers, now).await);

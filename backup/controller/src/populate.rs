@@ -4,7 +4,7 @@
 //! same spec gets the volume, and its PersistentVolume is handed over when it is complete. No volume
 //! exists until the target has said whether it has a backup.
 
-use crate::api::{Api, Error, Result, name, namespace, owned_by};
+use crate::api::{Api, Error, HOLDFAST, Result, name, namespace, owned_by, with_deadline};
 use crate::lookup::{Lookup, Selection, look_up};
 use crate::mover::Movers;
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
@@ -16,39 +16,73 @@ use serde_json::{Value, json};
 /// Begins the message of a claim that cannot get further.
 const BLOCKED: &str = "cannot restore yet: ";
 
-/// Advances the restores from `source`, and adds those that fail with a volume to `failures`.
-pub async fn claims_of(
+/// Advances the restores from all BackupSources, and adds those that fail with a volume to `failures`.
+/// Returns the errors that usually pass. None of them keeps another claim from advancing.
+pub async fn advance_all(
     api: &Api,
     movers: &mut Movers<'_>,
-    source: &Value,
     failures: &mut Vec<(job_report::Subject, String)>,
-) -> Result<()> {
-    let path = claims_in(namespace(source));
-    let reference =
-        json!({ "apiGroup": "holdfast.dev", "kind": "BackupSource", "name": name(source) });
-    let claims = api.list(&path, "").await?;
-    for claim in &claims {
-        if claim["spec"]["dataSourceRef"] != reference
-            || claim["metadata"]["deletionTimestamp"].is_string()
-        {
-            continue;
+) -> Vec<Error> {
+    let mut sources = match api.list(&format!("{HOLDFAST}/backupsources"), "").await {
+        Ok(sources) => sources,
+        Err(error) => return vec![error],
+    };
+    sources.sort_by(|one, other| namespace(one).cmp(namespace(other)));
+    let namespaces =
+        Vec::from_iter(sources.chunk_by(|one, other| namespace(one) == namespace(other)));
+    let mut errors = Vec::new();
+    for sources in namespaces {
+        match with_deadline(advance_namespace(api, movers, sources, failures)).await {
+            Ok(of_claims) => errors.extend(of_claims),
+            Err(error) => errors.push(error),
         }
+    }
+    errors
+}
+
+/// `sources` are those of one namespace, and at least one.
+async fn advance_namespace(
+    api: &Api,
+    movers: &mut Movers<'_>,
+    sources: &[Value],
+    failures: &mut Vec<(job_report::Subject, String)>,
+) -> Result<Vec<Error>> {
+    let path = claims_in(namespace(&sources[0]));
+    let claims = api.list(&path, "").await?;
+    let mut errors = Vec::new();
+    for claim in &claims {
+        let Some(source) = source_of(claim, sources) else { continue };
         let temporary_name = temporary::name_for(claim);
         let temporary = claims.iter().find(|other| name(other) == temporary_name);
         let restore = Restore { api, path: &path, source, claim };
-        match restore.advance(movers, temporary).await {
+        let result = match restore.advance(movers, temporary).await {
             Err(error) if error.is_lasting() => {
                 // Without a volume, the claim is pending like any other, and the cluster is healthy.
                 if temporary.is_some() {
                     let subject = job_report::Subject::Claim(full_name(claim));
                     failures.push((subject, error.to_string()));
                 }
-                restore.show(Notice::Failed, format!("{BLOCKED}{error}")).await?;
+                restore.show(Notice::Failed, format!("{BLOCKED}{error}")).await
             }
-            result => result?,
+            result => result,
+        };
+        if let Err(error) = result {
+            errors.push(error);
         }
     }
-    Ok(())
+    Ok(errors)
+}
+
+/// The one of its namespace's `sources` that fills `claim`, unless the claim is being deleted.
+pub fn source_of<'s>(claim: &Value, sources: &'s [Value]) -> Option<&'s Value> {
+    let wanted = text(claim, "/spec/dataSourceRef/name");
+    let reference = json!({ "apiGroup": "holdfast.dev", "kind": "BackupSource", "name": wanted });
+    if claim["spec"]["dataSourceRef"] != reference
+        || claim["metadata"]["deletionTimestamp"].is_string()
+    {
+        return None;
+    }
+    sources.iter().find(|source| name(source) == wanted)
 }
 
 /// Whether a claim without a backup may start empty. A source that names other data than the claim's

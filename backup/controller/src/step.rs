@@ -1,8 +1,9 @@
 //! Does the work of one running step of a schedule. Every call may be repeated, also by another
 //! controller at the same time.
 
-use crate::api::{Api, Error, Result, within};
+use crate::api::{Api, Error, Result, with_deadline, within};
 use crate::decide::{Outcome, has_passed};
+use crate::labels::{self, Labels};
 use crate::lookup::may_create_repository;
 use crate::mover::{Movers, State, Task};
 use crate::schedule::Schedule;
@@ -13,7 +14,7 @@ use client::credentials::Subject;
 use core::time::Duration;
 use health::kubernetes::text;
 use jiff::Timestamp;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// How often the progress of a Job is copied into the status.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
@@ -40,14 +41,16 @@ struct Claims {
 
 impl Worker<'_> {
     pub async fn work(&self, movers: &mut Movers<'_>) -> Outcome {
-        let result = match (self.step.work, self.schedule.takes_backups()) {
-            (Work::Claims, true) => self.back_up(movers).await,
-            (Work::Claims, false) => self.take_snapshots().await,
-            (Work::Verify, _) => self.verify(movers).await,
-            (Work::Prune, true) => self.prune(movers).await,
-            (Work::Prune, false) => self.expire_snapshots().await,
+        let work = async {
+            match (self.step.work, self.schedule.takes_backups()) {
+                (Work::Claims, true) => self.back_up(movers).await,
+                (Work::Claims, false) => self.take_snapshots().await,
+                (Work::Verify, _) => self.verify(movers).await,
+                (Work::Prune, true) => self.prune(movers).await,
+                (Work::Prune, false) => self.expire_snapshots().await,
+            }
         };
-        match result {
+        match with_deadline(work).await {
             Ok(outcome) => outcome,
             Err(error) if error.is_lasting() => Outcome::Failed(error.to_string()),
             // The target's status has changed since it was read. The next pass sees that.
@@ -76,9 +79,17 @@ impl Worker<'_> {
             let (namespace, name) = claim.split_once('/').unwrap_or_default();
             let path = within(namespace, "persistentvolumeclaims");
             if let Some(found) = self.api.get(&path, name).await? {
-                let labels = found["metadata"].get("labels").cloned().unwrap_or(json!({}));
+                let Labels { kept, dropped } = labels::bounded(&found, self.step.claims.len());
+                if dropped > 0 && self.schedule.takes_backups() {
+                    let message = format!(
+                        "the claim has too many labels, so its backup lacks the {dropped} longest"
+                    );
+                    self.api
+                        .emit("PersistentVolumeClaim", &found, "LabelsOmitted", message, true)
+                        .await;
+                }
                 claims.volumes.push(volume.clone());
-                claims.labels.insert(claim.clone(), labels);
+                claims.labels.insert(claim.clone(), Value::Object(kept));
             }
         }
         Ok(claims)

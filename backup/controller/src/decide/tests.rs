@@ -274,3 +274,12 @@ fn status_of_release_0_3_0_is_continued() {
     let case = old(json!([{ "b": "b" }]), json!([]), "");
     assert_eq!(case.status.steps[0].name, "20260101-000000-ffa01360");
 }
+
+#[test]
+fn namespaces_take_turns() {
+    Case::new("m/a m/b m/c n/a n/b", &[]).expect(&[
+        ("00:10", "", "[m/a] m/b m/c [n/a] n/b"),
+        ("00:11", "n/a:done", "[m/a] m/b m/c [n/b]"),
+        ("00:12", "n/b:done", "[m/a] [m/b] m/c"),
+    ]);
+}

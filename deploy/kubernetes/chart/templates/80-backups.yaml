@@ -145,8 +145,8 @@ spec:
             type: object
             required: [target]
             properties:
-              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
-              claim: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
+              target: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              claim: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
               backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
               cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
 ---

@@ -88,6 +88,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -102,6 +103,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -355,6 +357,7 @@ spec:
               cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
               into: {type: string, pattern: "^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$", description: NAMESPACE/NAME of the claim that gets the data.}
               inPlace: {type: boolean, description: "If that claim exists, replace its volume. The old one is kept under another claim."}
+              allowVolumeModeChange: {type: boolean, description: "The backup of a raw block volume may go into a claim that nodes mount."}
               storageClassName: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: Of a new claim. That of the original if absent.}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
 ---

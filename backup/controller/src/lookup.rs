@@ -23,6 +23,14 @@ pub struct Selection<'a> {
     pub claim: String,
     pub backup: Option<&'a str>,
     pub cluster: Option<&'a str>,
+    /// Refuses the backup of a raw block volume. Its user has written every byte, and the node would
+    /// check and mount those as root.
+    pub filesystem_only: bool,
+}
+
+/// Whether nodes mount the volume of a claim or PersistentVolume.
+pub fn is_mounted(object: &Value) -> bool {
+    object["spec"]["volumeMode"] != "Block"
 }
 
 impl Selection<'_> {
@@ -39,6 +47,9 @@ impl Selection<'_> {
         }
         if let Some(cluster) = self.cluster {
             arguments.push(format!("--cluster={cluster}"));
+        }
+        if self.filesystem_only {
+            arguments.push("--filesystem-only".into());
         }
         Ok(arguments)
     }

@@ -5,7 +5,7 @@
 //! exists until the target has said whether it has a backup.
 
 use crate::api::{Api, Error, HOLDFAST, Result, name, namespace, owned_by, with_deadline};
-use crate::lookup::{Lookup, Selection, look_up};
+use crate::lookup::{Lookup, Selection, is_mounted, look_up};
 use crate::mover::Movers;
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use client::api::job_report;
@@ -129,14 +129,16 @@ impl Restore<'_> {
         }
     }
 
-    /// The namespace is always the claim's own, which keeps tenants apart.
-    fn selection(&self) -> Selection<'_> {
+    /// The namespace is always the claim's own, which keeps tenants apart. `destination` is the claim, or
+    /// the PersistentVolume once there is one.
+    fn selection(&self, destination: &Value) -> Selection<'_> {
         let spec = &self.source["spec"];
         let original = spec["claim"].as_str().unwrap_or(name(self.claim));
         Selection {
             claim: format!("{}/{original}", namespace(self.claim)),
             backup: spec["backup"].as_str(),
             cluster: spec["cluster"].as_str(),
+            filesystem_only: is_mounted(destination),
         }
     }
 
@@ -149,7 +151,7 @@ impl Restore<'_> {
                 .show(Notice::Progress, "waiting for a pod that uses the claim".into())
                 .await;
         }
-        let contents = match look_up(api, movers, claim, &target, &self.selection()).await? {
+        let contents = match look_up(api, movers, claim, &target, &self.selection(claim)).await? {
             // The cause of the last failure stays while the lookup is repeated.
             Lookup::Running if self.shown().starts_with(BLOCKED) => return Ok(()),
             Lookup::Running => {
@@ -175,7 +177,7 @@ impl Restore<'_> {
             let message = format!("started empty: target {target} has no backup of this claim");
             self.show(Notice::StartedEmpty, message).await?;
         } else {
-            match temporary::fill(api, movers, source, &self.selection(), &bound).await? {
+            match temporary::fill(api, movers, source, &self.selection(&bound), &bound).await? {
                 Fill::Running(progress) => return self.show(Notice::Progress, progress).await,
                 Fill::Complete(backup) => {
                     self.show(Notice::Progress, format!("restored from backup {backup}")).await?;

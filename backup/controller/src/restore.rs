@@ -9,7 +9,7 @@ mod manifests;
 
 use crate::api::{Api, Error, HOLDFAST, Result, name, owned_by};
 use crate::claims::created;
-use crate::lookup::{Lookup, Selection, look_up};
+use crate::lookup::{Lookup, Selection, is_mounted, look_up};
 use crate::mover::Movers;
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use binding::{Binding, Replaced};
@@ -133,8 +133,19 @@ impl Request<'_> {
         self.spec.into.split_once('/').unwrap_or_default()
     }
 
-    fn selection<'s>(&'s self, backup: Option<&'s str>) -> Selection<'s> {
-        Selection { claim: self.spec.claim.clone(), backup, cluster: self.spec.cluster.as_deref() }
+    /// `destination` is the claim or PersistentVolume that gets the data, if it exists.
+    fn selection<'s>(
+        &'s self,
+        backup: Option<&'s str>,
+        destination: Option<&Value>,
+    ) -> Selection<'s> {
+        let may_change_mode = self.object["spec"]["allowVolumeModeChange"] == true;
+        Selection {
+            claim: self.spec.claim.clone(),
+            backup,
+            cluster: self.spec.cluster.as_deref(),
+            filesystem_only: destination.is_some_and(is_mounted) && !may_change_mode,
+        }
     }
 
     /// The claim that will be replaced.
@@ -159,7 +170,7 @@ impl Request<'_> {
     ) -> Result<()> {
         let target = self.api.target_of(self.object).await?;
         let existing = self.existing().await?;
-        let selection = self.selection(self.spec.backup.as_deref());
+        let selection = self.selection(self.spec.backup.as_deref(), existing.as_ref());
         let backup = match look_up(self.api, movers, self.object, &target, &selection).await? {
             Lookup::Running => {
                 status.message = format!("looking for the backup in target {}", name(&target));
@@ -198,7 +209,7 @@ impl Request<'_> {
                 format!("waiting for the volume of claim {namespace}/{temporary_name}");
             return self.provision(&status.claim, temporary.as_ref()).await;
         };
-        let selection = self.selection(Some(&status.backup));
+        let selection = self.selection(Some(&status.backup), Some(&bound));
         if let Fill::Running(progress) =
             temporary::fill(api, movers, object, &selection, &bound).await?
         {

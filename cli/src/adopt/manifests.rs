@@ -134,14 +134,17 @@ pub fn claim(full_name: &str, volume: &Value) -> Value {
     object("v1", "PersistentVolumeClaim", &reference(full_name), &spec)
 }
 
-/// The VolumeSnapshotContent and the VolumeSnapshot of a snapshot.
-pub fn snapshot(snapshot: &Snapshot) -> [Value; 2] {
+/// The VolumeSnapshotContent and the VolumeSnapshot of a snapshot of `volume`.
+pub fn snapshot(snapshot: &Snapshot, volume: Option<&Volume>) -> [Value; 2] {
+    // A class can name a filesystem for its raw block volumes too.
+    let is_raw = snapshot.fs_type.is_empty()
+        || volume.is_some_and(|volume| recorded(volume)["spec"]["volumeMode"] == "Block");
     let (name, owner) = (format!("holdfast-{}", snapshot.snapshot_id), reference(&snapshot.claim));
     let content = json!({
         "driver": DRIVER,
         "deletionPolicy": "Retain",
         "source": { "snapshotHandle": snapshot.snapshot_id },
-        "sourceVolumeMode": if snapshot.fs_type.is_empty() { "Block" } else { "Filesystem" },
+        "sourceVolumeMode": if is_raw { "Block" } else { "Filesystem" },
         "volumeSnapshotRef": owner,
     });
     let source = json!({ "source": { "volumeSnapshotContentName": name } });

@@ -200,7 +200,9 @@ impl Planner<'_> {
     }
 
     fn snapshot(&self, snapshot: &Snapshot) -> Result<Vec<Step>, String> {
-        let [content, owner] = manifests::snapshot(snapshot);
+        let mut volumes = self.cluster.volumes.iter().chain(&self.cluster.deleted_volumes);
+        let source = volumes.find(|volume| volume.volume_id == snapshot.volume_id);
+        let [content, owner] = manifests::snapshot(snapshot, source);
         let existing = self.kubernetes.all("VolumeSnapshotContent").find(|object| {
             let handles = ["/spec/source/snapshotHandle", "/status/snapshotHandle"];
             handles.iter().any(|at| text(object, at) == snapshot.snapshot_id)

@@ -1,13 +1,13 @@
 //! `holdfast backup download`, which a data mover runs for a claim with a BackupSource.
 
 use super::choice::{ChoiceOptions, Chooser};
-use super::repository::{RepositoryOptions, not_found, to_json, wait};
+use super::repository::{RepositoryOptions, invalid, not_found, to_json, wait};
 use super::restore::{progress, to_continue, warn_about_missing};
 use crate::output::Output;
 use crate::target::TargetOptions;
 use crate::volume;
 use anyhow::Result;
-use backup::{Backup, Error, OnDamage, Repository};
+use backup::{Backup, Error, Manifest, OnDamage, Repository};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct DownloadArguments {
@@ -28,6 +28,9 @@ pub struct DownloadArguments {
     /// A target without a repository is an error, rather than one that has no backup.
     #[arg(long)]
     expect_repository: bool,
+    /// Refuse the backup of a raw block volume, because a node is going to mount the data.
+    #[arg(long)]
+    filesystem_only: bool,
     #[command(flatten)]
     repository: RepositoryOptions,
 }
@@ -43,6 +46,15 @@ impl DownloadArguments {
         }
         Repository::check_unused(&target)?;
         Err(Error::NoBackup(self.claim.clone()).into())
+    }
+
+    fn check_mode(&self, backup: &Backup) -> Result<(), Error> {
+        if self.filesystem_only && is_raw(&backup.manifest) {
+            let reason = "Filesystem does not suit the backup of a raw block volume; accepted: Block, \
+                          or an administrator's BackupRestore with allowVolumeModeChange";
+            return Err(invalid("volumeMode", reason.into()));
+        }
+        Ok(())
     }
 
     fn choose(&self, repository: &Repository, all: &[Backup]) -> Result<Backup> {
@@ -64,6 +76,15 @@ impl DownloadArguments {
     }
 }
 
+/// Whether the volume's user could write any byte of it. The recorded mode comes first, because a class
+/// can name a filesystem for its raw block volumes too.
+fn is_raw(manifest: &Manifest) -> bool {
+    match manifest.persistent_volume["spec"]["volumeMode"].as_str() {
+        Some(mode) => mode != "Filesystem",
+        None => manifest.filesystem.is_empty(),
+    }
+}
+
 pub fn download(
     options: &TargetOptions,
     arguments: &DownloadArguments,
@@ -73,11 +94,13 @@ pub fn download(
     let all = repository.list()?;
     let chosen = arguments.choose(&repository, &all)?;
     let Some(volume_id) = &arguments.volume else {
+        arguments.check_mode(&chosen)?;
         return output.line(&to_json(&chosen).to_string());
     };
     let client = wait(options.connect())?.client();
     let volume = wait(client.get_volume(volume_id))?;
     let backup = to_continue(&volume, &all, &chosen, arguments.backup.is_some())?;
+    arguments.check_mode(backup)?;
     let progress = progress();
     let report = |done, all| progress.bytes(done, all, &arguments.claim);
     let restored = repository.restore(backup, &client, volume_id, OnDamage::Fail, &report)?;
@@ -85,4 +108,29 @@ pub fn download(
         warn_about_missing(&arguments.claim, &restored.missing);
         volume::show(&restored.volume, output)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn backup_is_raw_unless_its_volume_was_mounted() {
+        for (mode, filesystem, expected) in [
+            (Some("Block"), "", true),
+            (Some("Block"), "xfs", true),
+            (None, "", true),
+            (None, "ext4", false),
+            (Some("Filesystem"), "", false),
+        ] {
+            let persistent_volume = json!({ "spec": { "volumeMode": mode } });
+            let manifest = Manifest {
+                persistent_volume,
+                filesystem: filesystem.into(),
+                ..Manifest::default()
+            };
+            assert_eq!(is_raw(&manifest), expected, "{mode:?} with {filesystem:?}");
+        }
+    }
 }

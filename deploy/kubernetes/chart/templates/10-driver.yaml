@@ -33,6 +33,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -46,6 +47,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete

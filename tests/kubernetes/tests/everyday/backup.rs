@@ -11,6 +11,7 @@ const IMAGE: &str = "localhost/snapshot-verifier:lab";
 const GROUP: &str = include_str!("../../../../examples/group-snapshot.yaml");
 const SNAPSHOT: &str = include_str!("../../../../examples/snapshot.yaml");
 const SCHEDULE: &str = include_str!("../../../../examples/snapshot-schedule.yaml");
+const RESTORE: &str = include_str!("../../../../examples/backup-restore.yaml");
 const PERMISSIONS: &str = r#"
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -240,5 +241,16 @@ fn backup_outlives_its_mover_and_is_verified(cluster: &Fixture, namespace: &Name
     println!("{}", cluster.kubectl(&["get", "backuptargets,backupschedules"]).unwrap());
 
     cluster.kubectl(&["delete", &schedule]).unwrap();
+    raw_backup_is_refused_for_a_filesystem(cluster, namespace, node);
     cluster.kubectl_with(&["delete", "-n", SYSTEM, "-f", "-"], &target_objects).unwrap();
+}
+
+fn raw_backup_is_refused_for_a_filesystem(cluster: &Fixture, namespace: &Namespace, node: &str) {
+    namespace.apply(&RESTORE.replace("offsite", NAME).replace("data-pg-0", "data")).unwrap();
+    // This takes the place of a pod.
+    let selected = format!("volume.kubernetes.io/selected-node={node}");
+    cluster.kubectl(&["annotate", "-n", NAME, "pvc/restored", &selected]).unwrap();
+    let claim = || cluster.get(&["pvc/restored", "-n", NAME]).unwrap().to_string();
+    let refused = poll(TIMEOUT, || claim().contains("allowVolumeModeChange").then_some(()));
+    assert!(refused.is_some(), "{}", claim());
 }

@@ -1,5 +1,6 @@
 //! Serves `claims.proto`: reads claims and emits Events for the CSI controller plugin.
 
+use client::backup::RESTORE_ANNOTATION;
 use k8s::Published;
 use k8s::{EventSpec, EventTarget, Kubernetes};
 use k8s_openapi::jiff::Timestamp;
@@ -28,10 +29,20 @@ impl Claims for ClaimsService {
         request: Request<GetClaimRequest>,
     ) -> Result<Response<NewClaim>, Status> {
         let GetClaimRequest { namespace, name } = request.into_inner();
-        match self.kubernetes().new_claim(&namespace, &name).await.map_err(unavailable)? {
-            Some(claim) => Ok(Response::new(claim)),
-            None => Err(Status::not_found("the claim or its class no longer exists")),
+        let kubernetes = self.kubernetes();
+        let claim = kubernetes.new_claim(&namespace, &name).await.map_err(unavailable)?;
+        let claim =
+            claim.ok_or_else(|| Status::not_found("the claim or its class no longer exists"))?;
+        if claim.annotations.contains_key(RESTORE_ANNOTATION) {
+            let temporary = backup_controller::temporary_claims(&kubernetes, &namespace).await;
+            if !temporary.map_err(unavailable)?.contains(&name) {
+                return Err(Status::invalid_argument(format!(
+                    "the annotation {RESTORE_ANNOTATION} is only for claims that Holdfast creates; \
+                     remove it, and restore with a BackupSource"
+                )));
+            }
         }
+        Ok(Response::new(claim))
     }
 
     async fn emit_event(
@@ -46,6 +57,6 @@ impl Claims for ClaimsService {
     }
 }
 
-fn unavailable(error: k8s::CallError) -> Status {
-    Status::unavailable(format!("{:#}", anyhow::Error::from(error)))
+fn unavailable(error: impl Into<anyhow::Error>) -> Status {
+    Status::unavailable(format!("{:#}", error.into()))
 }

@@ -31,6 +31,7 @@ impl Claims {
     /// # Errors
     /// UNAVAILABLE if the controller or Kubernetes does not answer. FAILED_PRECONDITION if the claim
     /// or its class is gone, which tells csi-provisioner that no volume is being created.
+    /// INVALID_ARGUMENT if it has an annotation that is reserved for Holdfast's own claims.
     pub(crate) async fn read(&self, claim: &str) -> Result<Option<NewClaim>, Status> {
         let Some((namespace, name)) = claim.split_once('/') else { return Ok(None) };
         let request = GetClaimRequest { namespace: namespace.into(), name: name.into() };
@@ -39,6 +40,9 @@ impl Claims {
             Err(status) if status.code() == Code::NotFound => Err(Status::failed_precondition(
                 format!("the claim {claim} or its class no longer exists"),
             )),
+            Err(status) if status.code() == Code::InvalidArgument => {
+                Err(Status::invalid_argument(status.message()))
+            }
             Err(status) => Err(Status::unavailable(format!(
                 "cannot read the claim {claim} through holdfast-controller: {}",
                 status.message()

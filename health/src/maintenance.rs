@@ -100,7 +100,9 @@ fn has_quorum(seen: &Observation, staying: &BTreeSet<u64>) -> bool {
 
 /// Whether `volume` is replicated, and would lose its last in-sync replica with `node`.
 fn depends_on(seen: &Observation, volume: &Volume, node: u64, staying: &BTreeSet<u64>) -> bool {
-    if volume.repl < 2 {
+    // An idle import serves no pod, and its replicas are not rebuilt.
+    let is_idle_import = volume.importing && volume.engine_instance.is_empty();
+    if volume.repl < 2 || is_idle_import {
         return false;
     }
     let mut in_sync =
@@ -202,6 +204,7 @@ mod tests {
             (&[dropped_by_engine], "n1", &[], for_replica()),
             (&[failed_pool], "n1", &[], for_replica()),
             (&[rebuilding], "n1", &[], for_replica()),
+            (&[rebuilding, |seen| seen.cluster.volumes[0].importing = true], "n1", &[], Proceed),
             (&[rebuilding], "n2", &[], Proceed),
             (&[rebuilding], "n3", &[], Proceed),
             (&[only_snapshots], "n1", &[], for_replica()),

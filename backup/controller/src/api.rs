@@ -64,32 +64,34 @@ pub struct Api {
     pub here: String,
 }
 
-impl Api {
-    async fn send(
-        &self,
-        request: core::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>,
-    ) -> Result<Value> {
-        let call = async {
-            let request = request.map_err(kube::Error::BuildRequest)?;
-            let json = self.kubernetes.client().request_text(request).await?;
-            k8s::parse_untyped(&json).map_err(kube::Error::SerdeError)
-        };
-        tokio::time::timeout(CALL_TIMEOUT, call)
-            .await?
-            .map_err(|error| Error::Kubernetes(error.into()))
-    }
+async fn send(
+    kubernetes: &k8s::Kubernetes,
+    request: core::result::Result<http::Request<Vec<u8>>, kube::core::request::Error>,
+) -> Result<Value> {
+    let call = async {
+        let request = request.map_err(kube::Error::BuildRequest)?;
+        let json = kubernetes.client().request_text(request).await?;
+        k8s::parse_untyped(&json).map_err(kube::Error::SerdeError)
+    };
+    tokio::time::timeout(CALL_TIMEOUT, call).await?.map_err(|error| Error::Kubernetes(error.into()))
+}
 
+pub async fn list_with(
+    kubernetes: &k8s::Kubernetes,
+    path: &str,
+    parameters: &ListParams,
+) -> Result<Vec<Value>> {
+    let mut list = send(kubernetes, Request::new(path).list(parameters)).await?;
+    Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
+}
+
+impl Api {
     pub async fn list(&self, path: &str, labels: &str) -> Result<Vec<Value>> {
-        self.list_with(path, &ListParams::default().labels(labels)).await
+        list_with(&self.kubernetes, path, &ListParams::default().labels(labels)).await
     }
 
     pub async fn list_by_fields(&self, path: &str, fields: &str) -> Result<Vec<Value>> {
-        self.list_with(path, &ListParams::default().fields(fields)).await
-    }
-
-    async fn list_with(&self, path: &str, parameters: &ListParams) -> Result<Vec<Value>> {
-        let mut list = self.send(Request::new(path).list(parameters)).await?;
-        Ok(list["items"].as_array_mut().map(core::mem::take).unwrap_or_default())
+        list_with(&self.kubernetes, path, &ListParams::default().fields(fields)).await
     }
 
     /// The time by the API server's clock, in whole seconds. Controllers that each used their own
@@ -142,15 +144,21 @@ impl Api {
         if !is_object_name(name) {
             return Ok(None);
         }
-        unless(404, self.send(Request::new(path).get(name, &GetParams::default())).await)
+        unless(
+            404,
+            send(&self.kubernetes, Request::new(path).get(name, &GetParams::default())).await,
+        )
     }
 
     /// `None` if it exists.
     pub async fn create(&self, path: &str, object: &Value) -> Result<Option<Value>> {
         unless(
             409,
-            self.send(Request::new(path).create(&PostParams::default(), object.to_string().into()))
-                .await,
+            send(
+                &self.kubernetes,
+                Request::new(path).create(&PostParams::default(), object.to_string().into()),
+            )
+            .await,
         )
     }
 
@@ -159,9 +167,12 @@ impl Api {
         patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
         let name =
             format!("{}{}", name(object), if patch["status"].is_null() { "" } else { "/status" });
-        self.send(Request::new(path).patch(&name, &PatchParams::default(), &Patch::Merge(patch)))
-            .await
-            .map(drop)
+        send(
+            &self.kubernetes,
+            Request::new(path).patch(&name, &PatchParams::default(), &Patch::Merge(patch)),
+        )
+        .await
+        .map(drop)
     }
 
     /// Fails with status 409 if another object has taken its name.
@@ -169,7 +180,11 @@ impl Api {
         let uid = Some(text(object, "/metadata/uid").to_owned());
         let parameters =
             DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
-        unless(404, self.send(Request::new(path).delete(name(object), &parameters)).await).map(drop)
+        unless(
+            404,
+            send(&self.kubernetes, Request::new(path).delete(name(object), &parameters)).await,
+        )
+        .map(drop)
     }
 
     pub async fn targets(&self) -> Result<Vec<Value>> {
@@ -211,6 +226,10 @@ pub fn name(object: &Value) -> &str {
 
 pub fn namespace(object: &Value) -> &str {
     text(object, "/metadata/namespace")
+}
+
+pub fn created(object: &Value) -> Timestamp {
+    text(object, "/metadata/creationTimestamp").parse().unwrap_or_default()
 }
 
 /// Changes with the object's spec.

@@ -1,6 +1,7 @@
 //! Finds the claims of a schedule, and groups them by pod.
 
-use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
+use crate::api::{Api, Error, Result, VOLUMES, created, name, namespace, within};
+use crate::marks::temporary_claims;
 use crate::schedule::Schedule;
 use crate::status::Group;
 use health::kubernetes::{claims, full_name, items, text};
@@ -21,10 +22,6 @@ pub struct Claim {
     pub created: Timestamp,
 }
 
-pub fn created(object: &Value) -> Timestamp {
-    text(object, "/metadata/creationTimestamp").parse().unwrap_or_default()
-}
-
 pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     let refused = |error: String| Error::Failed(format!("spec.selector: {error}"));
     let selector =
@@ -37,7 +34,8 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     };
     let namespaces = items(&schedule.object, "/spec/namespaces");
     claims.retain(|it| namespaces.is_empty() || namespaces.contains(&it["metadata"]["namespace"]));
-    claims.retain(|it| it["status"]["phase"] == "Bound" && !is_temporary_claim(&full_name(it)));
+    claims.retain(|claim| claim["status"]["phase"] == "Bound");
+    remove_temporary(api, &mut claims).await?;
     if schedule.takes_backups() {
         let targets = api.targets().await?;
         let own = text(&schedule.object, "/spec/target");
@@ -60,6 +58,20 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
     Ok(claims.iter().filter_map(bound).collect())
 }
 
+async fn remove_temporary(api: &Api, claims: &mut Vec<Value>) -> Result<()> {
+    let mut restoring = BTreeSet::new();
+    for claim in claims.iter() {
+        if is_temporary_claim(&full_name(claim)) {
+            restoring.insert(namespace(claim).to_owned());
+        }
+    }
+    for own in restoring {
+        let temporary = temporary_claims(&api.kubernetes, &own).await?;
+        claims.retain(|claim| namespace(claim) != own || !temporary.contains(name(claim)));
+    }
+    Ok(())
+}
+
 /// The claims in Holdfast's namespace that hold backups, and that a schedule leaves out: that of its
 /// `own` target, which would grow without end, and those of the others unless a selector picks them.
 fn target_claims<'a>(targets: &'a [Value], own: &str, selects_all: bool) -> BTreeSet<&'a str> {
@@ -72,7 +84,13 @@ fn target_claims<'a>(targets: &'a [Value], own: &str, selects_all: bool) -> BTre
 }
 
 pub async fn groups(api: &Api, schedule: &Schedule) -> Result<Vec<Group>> {
-    let claims = selected(api, schedule).await?;
+    let mut claims = selected(api, schedule).await?;
+    // An abandoned restore leaves a volume of which no snapshot can be taken.
+    for volume in api.cluster.get_cluster().await?.volumes {
+        if volume.importing {
+            claims.retain(|claim| claim.volume_id != volume.volume_id);
+        }
+    }
     let mut pods = Vec::new();
     for namespace in BTreeSet::from_iter(claims.iter().map(|it| it.namespace.clone())) {
         pods.extend(api.list(&within(&namespace, "pods"), "").await?);

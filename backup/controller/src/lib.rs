@@ -12,6 +12,7 @@ mod full_pools;
 mod labels;
 mod listing;
 mod lookup;
+mod marks;
 mod mover;
 mod populate;
 mod restore;
@@ -24,6 +25,8 @@ mod temporary;
 mod timetable;
 mod upkeep;
 mod watch;
+
+pub use marks::temporary_claims;
 
 use api::{Api, Error, Result};
 use client::Client;

@@ -1,7 +1,6 @@
 //! Asks a target for the backup that a restore would take, before any volume is created for it.
 
-use crate::api::{Api, Error, HOLDFAST, Result, name};
-use crate::claims::created;
+use crate::api::{Api, Error, HOLDFAST, Result, created, name};
 use crate::mover::{Movers, State, Task};
 use client::api::ClusterView;
 use client::backup::EXIT_NO_BACKUP;

@@ -1,7 +1,8 @@
 //! The Jobs that run the data mover.
 
-use crate::api::{Api, CALL_TIMEOUT, Error, Result, name, namespace, owned_by, revision, within};
-use crate::claims::created;
+use crate::api::{
+    Api, CALL_TIMEOUT, Error, Result, created, name, namespace, owned_by, revision, within,
+};
 use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP, HOST_VARIABLE};
 use client::credentials::Subject;
 use client::credentials::secret::digest;

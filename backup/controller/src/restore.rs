@@ -7,8 +7,7 @@
 mod binding;
 mod manifests;
 
-use crate::api::{Api, Error, HOLDFAST, Result, name, owned_by};
-use crate::claims::created;
+use crate::api::{Api, Error, HOLDFAST, Result, created, name, owned_by};
 use crate::lookup::{Lookup, Selection, is_mounted, look_up};
 use crate::mover::Movers;
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};

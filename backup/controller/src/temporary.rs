@@ -6,6 +6,7 @@
 use crate::api::{Api, Error, Result, VOLUMES, name, within};
 use crate::lookup::Selection;
 use crate::mover::{Movers, State, Task};
+use client::api::VolumeState;
 use client::backup::RESTORE_ANNOTATION;
 use client::credentials::Subject;
 use health::kubernetes::{class_name, text};
@@ -121,12 +122,16 @@ pub async fn fill(
     bound: &Value,
 ) -> Result<Fill> {
     let id = text(bound, "/spec/csi/volumeHandle");
+    let aborted = |cause: &str| {
+        Error::Failed(format!(
+            "{cause}, perhaps for lack of space or for a drain; see `holdfast events`, and start the restore again"
+        ))
+    };
     let volume = match api.cluster.get_volume(id).await {
-        Err(error @ client::Error::Status { .. }) => {
-            return Err(Error::Failed(format!(
-                "{}, perhaps for lack of space; see `holdfast events`, and start the restore again",
-                error.message()
-            )));
+        Err(error @ client::Error::Status { .. }) => return Err(aborted(&error.message())),
+        // It is no longer importing, but must not pass for complete.
+        Ok(volume) if volume.state() == VolumeState::Deleting => {
+            return Err(aborted("the volume is being deleted"));
         }
         volume => volume?,
     };

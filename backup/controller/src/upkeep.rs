@@ -1,7 +1,7 @@
 //! Tells the cluster when each volume's backup becomes overdue, and deletes the base snapshots that
 //! no schedule will use again.
 
-use crate::api::{Api, Error, Result};
+use crate::api::{Api, Error, Result, created};
 use crate::claims::{self, Claim};
 use crate::decide::is_misdated;
 use crate::schedule::Schedule;
@@ -55,7 +55,7 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
         for claim in claims {
             let recorded = recorded.get(&claim.volume_id).copied().unwrap_or_default();
             let last = last_backup(&status, &claim, &own, recorded, now);
-            let times = [last, claim.created, claims::created(&schedule.object)];
+            let times = [last, claim.created, created(&schedule.object)];
             let since = times.into_iter().filter(|time| !is_misdated(*time, now)).max();
             // 0 would mean that the volume is not scheduled.
             let since = since.unwrap_or_default().max(time_of(1));

@@ -12,13 +12,15 @@ use crate::liveness::STALL_THRESHOLD;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
 use metadata::{
-    ClusterVersion, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
+    ClusterVersion, Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Instant, NodeId, PoolId, ReplicaId, VolumeId};
 
 /// A job is stalled after this long without progress.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// An import that has been idle for this long gives way to a drain.
+const IDLE_IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often the nodes measure their jobs, and the leader judges them.
 pub const JOB_INTERVAL: Duration = Duration::from_secs(2);
 /// Once a job has started over this often without getting further, repeated work is no progress.
@@ -290,6 +292,30 @@ impl Jobs {
             });
         }
         stalled
+    }
+
+    /// The command that deletes `volume`, if it is an idle import in a pool that is cordoned or being
+    /// drained. Its replicas cannot move, and all its data are still in its image or backup.
+    pub(crate) fn abort_idle_import(
+        &self,
+        targets: &Targets<'_>,
+        volume: &Volume,
+    ) -> Option<Command> {
+        let progress = self.running.get(&(Kind::Restore, Subject::Volume(volume.volume)))?;
+        let is_idle =
+            progress.idle >= IDLE_IMPORT_TIMEOUT && volume.attachment.attached_node().is_none();
+        let holds_up_drain =
+            volume.replicas.values().any(|replica| targets.is_cordoned(replica.location()));
+        if !is_idle || !holds_up_drain {
+            return None;
+        }
+        let reason = format!(
+            "the incomplete volume {:?} was deleted, because its pool is cordoned or being drained and \
+             nothing has written it for {} min; start its import or restore again",
+            volume.name,
+            progress.idle.as_secs() / 60,
+        );
+        Some(Command::AbortPopulate { volume: volume.volume, reason })
     }
 
     /// The pools in which the resync of a replica of `volume` has failed for at least `time`, so

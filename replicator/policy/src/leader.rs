@@ -473,10 +473,14 @@ impl HeartbeatTable {
             && self.pool(replica.location()).is_some_and(|pool| pool.has_current(replica))
     }
 
-    /// The steps that abort the volumes which cannot be populated.
+    /// The steps that abort the volumes which cannot be populated, or hold up a drain.
     fn aborts(&self, state: &State) -> Vec<(Key, Step)> {
         let targets = self.targets(state);
-        let abort = |it: &Volume| Some((Key::Remove(it.volume), Step::Abort(targets.abort(it)?)));
+        let abort = |volume: &Volume| {
+            let command =
+                targets.abort(volume).or_else(|| self.jobs.abort_idle_import(&targets, volume))?;
+            Some((Key::Remove(volume.volume), Step::Abort(command)))
+        };
         state.volumes.find(VolumeKey::Populating).filter_map(abort).collect()
     }
 

@@ -119,6 +119,11 @@ impl Cluster {
 
     /// Creates [`VOLUME`] with replicas on `nodes` that are not ready yet.
     pub(crate) fn create(&mut self, nodes: &[u64]) {
+        self.create_from(None, nodes);
+    }
+
+    /// Like [`Self::create`], with the data of `source`.
+    pub(crate) fn create_from(&mut self, source: Option<metadata::Source>, nodes: &[u64]) {
         let new = |node: &u64| NewReplica {
             replica: replica(*node),
             incarnation: incarnation(*node),
@@ -138,7 +143,7 @@ impl Cluster {
             encrypted: false,
             pinned: false,
             constraints: metadata::Constraints::default(),
-            source: None,
+            source,
             source_bytes: 0,
             replicas: nodes.iter().map(new).collect(),
         });

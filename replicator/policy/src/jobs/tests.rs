@@ -1,10 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
 use super::*;
-use crate::leader::{HeartbeatTable, REPLACE_AFTER};
+use crate::leader::{HeartbeatTable, REPLACE_AFTER, Step};
 use crate::replace::Action;
 use crate::testing::{Cluster, VOLUME, incarnation, info, info_with, location, pool, replica};
-use metadata::{Command, NewReplica};
+use metadata::{NewReplica, Source};
 
 /// A leader, and the time in seconds.
 struct Leader {
@@ -204,4 +204,24 @@ fn rebuild_is_stalled_while_its_new_replicas_fail_at_their_creation() {
     leader.cluster.done(Command::ReplicaReady { replica });
     leader.run(JOB_INTERVAL, |_| Reports::new());
     assert_eq!(leader.stalled(), []);
+}
+
+#[test]
+fn import_is_aborted_only_if_it_is_idle_and_holds_up_a_drain() {
+    for (mode, idle, expected) in [
+        (PoolMode::Active, IDLE_IMPORT_TIMEOUT * 2, false),
+        (PoolMode::Cordoned, IDLE_IMPORT_TIMEOUT / 2, false),
+        (PoolMode::Cordoned, IDLE_IMPORT_TIMEOUT * 2, true),
+        (PoolMode::Draining, IDLE_IMPORT_TIMEOUT * 2, true),
+    ] {
+        let mut leader = Leader { cluster: Cluster::new(), ..Leader::new() };
+        leader.cluster.create_from(Some(Source::Image), &[2]);
+        leader.cluster.done(Command::ReplicaReady { replica: replica(2) });
+        leader.cluster.done(Command::SetPoolMode { at: location(2), mode });
+        leader.run(idle, |_| Reports::new());
+        let now = leader.now();
+        let steps = leader.table.steps(&leader.cluster.state, NodeId(1), now);
+        let is_aborted = steps.iter().any(|(_, step)| matches!(step, Step::Abort(_)));
+        assert_eq!(is_aborted, expected, "{mode:?} after {idle:?}");
+    }
 }

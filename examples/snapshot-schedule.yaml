@@ -5,3 +5,4 @@ spec:
   schedule: "0 * * * *"
   selector: {matchLabels: {app: pg}}
   retention: {keepLast: 24}
+  keepAfterDeletion: 7d

@@ -6,6 +6,7 @@ use crate::convert::{to_csi, to_wire};
 use crate::create::{Spec, check_capabilities, check_create, check_options, compatible, confirm};
 use crate::limits::Limits;
 use crate::parameters::{Changes, Placement};
+use crate::snapshot_limit::SnapshotLimiter;
 use crate::{capacity, snapshots};
 use client::backup::RESTORE_ANNOTATION;
 use client::{Client, api};
@@ -57,6 +58,7 @@ pub struct ControllerService {
     /// Keyed by snapshot ID, or by name during creation. It is separate because a volume may have
     /// the same name.
     snapshots_in_flight: InFlight,
+    pub(crate) snapshot_limiter: SnapshotLimiter,
     alpha: bool,
     /// `None` outside Kubernetes.
     claims: Option<Claims>,
@@ -70,6 +72,7 @@ impl ControllerService {
             client: client.with_deadline(DEADLINE),
             in_flight: InFlight::default(),
             snapshots_in_flight: InFlight::default(),
+            snapshot_limiter: SnapshotLimiter::default(),
             alpha,
             claims: None,
         }
@@ -427,7 +430,8 @@ impl Controller for ControllerService {
     ) -> Answer<CreateSnapshotResponse> {
         let spec = snapshots::check_create(request.get_ref())?;
         let (client, key) = (self.for_request(&request).client, spec.name.clone());
-        let work = async move { snapshots::create(&client, &spec).await };
+        let limiter = self.snapshot_limiter.clone();
+        let work = async move { snapshots::create(&client, &limiter, &spec).await };
         let snapshot = Some(self.snapshots_in_flight.run("CreateSnapshot", &key, work).await?);
         Ok(Response::new(CreateSnapshotResponse { snapshot }))
     }

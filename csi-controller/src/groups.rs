@@ -1,7 +1,8 @@
 //! The CSI GroupController service: snapshots of several volumes at one moment.
 
 use crate::check::check_name;
-use crate::controller::{Answer, client_for};
+use crate::controller::{Answer, ControllerService, client_for};
+use crate::snapshot_limit::SnapshotLimiter;
 use crate::snapshots;
 use client::{Client, api};
 use csi_common::{RequestError, from_client, non_empty, volume_id_in};
@@ -19,12 +20,16 @@ use tonic::{Code, Request, Response, Status};
 use types::GroupSnapshotId;
 
 /// Implements the GroupController service. The leader refuses concurrent calls for one name.
-pub struct GroupService(Client);
+pub struct GroupService {
+    client: Client,
+    limiter: SnapshotLimiter,
+}
 
 impl GroupService {
+    /// Its snapshots count towards the same limits as those of `controller`.
     #[must_use]
-    pub fn new(client: &Client) -> Self {
-        Self(client.clone())
+    pub fn new(client: &Client, controller: &ControllerService) -> Self {
+        Self { client: client.clone(), limiter: controller.snapshot_limiter.clone() }
     }
 }
 
@@ -44,11 +49,13 @@ impl GroupController for GroupService {
         &self,
         request: Request<CreateVolumeGroupSnapshotRequest>,
     ) -> Answer<CreateVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.0, &request), request.get_ref());
+        let (client, request) = (client_for(&self.client, &request), request.get_ref());
         check_name(&request.name)?;
-        snapshots::check_parameters(&request.parameters)?;
+        let limit = snapshots::check_parameters(&request.parameters)?;
+        let mut admitted = Vec::new();
         for id in &request.source_volume_ids {
             volume_id_in("source_volume_ids", id)?;
+            admitted.push(self.limiter.admit(&client, &request.name, id, limit).await?);
         }
         let group = client.create_group_snapshot(&request.name, &request.source_volume_ids).await;
         let group_snapshot = Some(to_csi(group.map_err(|e| from_client(&e))?));
@@ -59,7 +66,7 @@ impl GroupController for GroupService {
         &self,
         request: Request<DeleteVolumeGroupSnapshotRequest>,
     ) -> Answer<DeleteVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.0, &request), request.get_ref());
+        let (client, request) = (client_for(&self.client, &request), request.get_ref());
         match find(&client, &request.group_snapshot_id, &request.snapshot_ids).await {
             Err(status) if status.code() == Code::NotFound => {}
             found => {
@@ -73,7 +80,7 @@ impl GroupController for GroupService {
         &self,
         request: Request<GetVolumeGroupSnapshotRequest>,
     ) -> Answer<GetVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.0, &request), request.get_ref());
+        let (client, request) = (client_for(&self.client, &request), request.get_ref());
         let group = find(&client, &request.group_snapshot_id, &request.snapshot_ids).await?;
         Ok(Response::new(GetVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(group)) }))
     }

@@ -19,6 +19,7 @@ mod groups;
 mod limits;
 mod parameters;
 mod portworx;
+mod snapshot_limit;
 mod snapshot_metadata;
 mod snapshots;
 mod source;

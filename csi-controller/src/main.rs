@@ -84,7 +84,7 @@ fn main() -> anyhow::Result<()> {
         }
         let router = tonic::transport::Server::builder()
             .add_service(IdentityServer::new(Identity(LeaderReachable(client.clone()))))
-            .add_service(GroupControllerServer::new(GroupService::new(&client)))
+            .add_service(GroupControllerServer::new(GroupService::new(&client, &service)))
             .add_service(SnapshotMetadataServer::new(MetadataService::new(&client)))
             .add_service(ControllerServer::new(service));
         Ok((router, async {}))

@@ -2,7 +2,9 @@
 
 use crate::check::{check_name, check_page};
 use crate::convert::to_wire;
+use crate::snapshot_limit::{SNAPSHOTS_PER_VOLUME, SnapshotLimiter};
 use client::{Client, api};
+use core::num::NonZeroUsize;
 use csi_common::{RequestError, from_client, snapshot_id_in, volume_id_in};
 use prost_types::Timestamp;
 use proto::csi::list_snapshots_response::Entry;
@@ -24,29 +26,32 @@ pub struct Spec {
     pub volume: VolumeId,
     /// `namespace/name` of the VolumeSnapshot, if the caller is csi-snapshotter.
     pub claim: Option<String>,
+    /// See [`SNAPSHOTS_PER_VOLUME`].
+    pub limit: Option<NonZeroUsize>,
 }
 
-/// Checks the parameters of a VolumeSnapshotClass or a VolumeGroupSnapshotClass.
-pub fn check_parameters(parameters: &HashMap<String, String>) -> Result<(), RequestError> {
+/// Checks the parameters of a VolumeSnapshotClass or a VolumeGroupSnapshotClass, and returns its limit.
+pub fn check_parameters(
+    parameters: &HashMap<String, String>,
+) -> Result<Option<NonZeroUsize>, RequestError> {
     // Portworx's local snapshots are what Holdfast takes.
     let local =
         |key: &str| key == "csi.openstorage.org/snapshot-type" && parameters[key] == "local";
-    let foreign =
-        parameters.keys().filter(|key| !key.starts_with(SNAPSHOTTER_PREFIX) && !local(key));
+    let foreign = parameters.keys().filter(|key| {
+        !key.starts_with(SNAPSHOTTER_PREFIX) && !local(key) && *key != SNAPSHOTS_PER_VOLUME
+    });
     // Report the smallest key, so that the same request always gets the same error.
     if let Some(key) = foreign.min() {
-        return Err(RequestError::invalid(
-            "parameter",
-            key,
-            "none: Holdfast's VolumeSnapshotClass takes no parameters",
-        ));
+        return Err(RequestError::invalid("parameter", key, SNAPSHOTS_PER_VOLUME));
     }
-    Ok(())
+    let Some(text) = parameters.get(SNAPSHOTS_PER_VOLUME) else { return Ok(None) };
+    let field = format!("parameter {SNAPSHOTS_PER_VOLUME}");
+    text.parse().map(Some).map_err(|_| RequestError::invalid(field, text, "1 or more"))
 }
 
 pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestError> {
     check_name(&request.name)?;
-    check_parameters(&request.parameters)?;
+    let limit = check_parameters(&request.parameters)?;
     if request.accessibility_requirements.is_some() {
         return Err(RequestError::Unsupported {
             what: "accessibility_requirements".into(),
@@ -57,7 +62,7 @@ pub fn check_create(request: &CreateSnapshotRequest) -> Result<Spec, RequestErro
     let part = |key| request.parameters.get(&format!("{SNAPSHOTTER_PREFIX}volumesnapshot/{key}"));
     let claim =
         part("namespace").zip(part("name")).map(|(namespace, name)| format!("{namespace}/{name}"));
-    Ok(Spec { name: request.name.clone(), volume, claim })
+    Ok(Spec { name: request.name.clone(), volume, claim, limit })
 }
 
 /// Returns `None` for an invalid ID. Such a snapshot cannot exist, so it counts as deleted.
@@ -89,8 +94,14 @@ pub fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
 }
 
 /// Takes a snapshot, and returns when every in-sync replica has it.
-pub async fn create(client: &Client, spec: &Spec) -> Result<Snapshot, Status> {
-    let snapshot = client.create_snapshot(&spec.name, &spec.volume.to_string()).await;
+pub async fn create(
+    client: &Client,
+    limiter: &SnapshotLimiter,
+    spec: &Spec,
+) -> Result<Snapshot, Status> {
+    let volume = spec.volume.to_string();
+    let _admitted = limiter.admit(client, &spec.name, &volume, spec.limit).await?;
+    let snapshot = client.create_snapshot(&spec.name, &volume).await;
     let snapshot = snapshot.map_err(|e| from_client(&e))?;
     if let Some(claim) = spec.claim.clone().filter(|claim| *claim != snapshot.claim) {
         let snapshot_id = snapshot.snapshot_id.clone();

@@ -261,6 +261,7 @@ spec:
             type: object
             required: [schedule, retention]
             properties:
+              keepAfterDeletion: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "How long the snapshots outlive their volume, such as 7d. Forever if absent."}
               schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line.}
               timeZone: {type: string, description: "That of the cron line, such as Europe/Berlin. UTC if absent."}
               suspend: {type: boolean}

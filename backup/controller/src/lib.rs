@@ -8,6 +8,7 @@
 mod api;
 mod claims;
 mod decide;
+mod deleted_volumes;
 mod full_pools;
 mod labels;
 mod listing;

@@ -12,7 +12,6 @@ use serde_json::Value;
 const NEW_ANNOTATION: &str = "holdfast.dev/new";
 /// A failed lookup is repeated after a quarter of the time that it has been wanted, within these limits.
 const RETRY_SECONDS: core::ops::RangeInclusive<i64> = 15..=300;
-const VERB: &str = "lookup";
 /// The Jobs that run at a time. Each pending claim needs one, outside the quota of its namespace.
 const MAX_LOOKUPS: usize = 8;
 
@@ -81,10 +80,14 @@ pub async fn look_up(
     let key = format!("{} {arguments:?}", text(owner, "/metadata/uid"));
     let waited = Timestamp::now().as_second() - created(owner).as_second();
     let retry_seconds = (waited / 4).clamp(*RETRY_SECONDS.start(), *RETRY_SECONDS.end());
-    let task = Task::new(VERB, &key, target, None).briefly().repeated_after(retry_seconds as u32);
+    let task = Task::new("lookup", &key, target, None)
+        .on_behalf_of(owner)
+        .briefly()
+        .repeated_after(retry_seconds as u32);
     match movers.state(&task).await {
-        Ok(State::Absent) if movers.unfinished(VERB) > MAX_LOOKUPS => Ok(Lookup::Running),
-        Ok(State::Absent) => movers.start(&task, arguments).await.map(|()| Lookup::Running),
+        Ok(State::Absent) => {
+            movers.start_within(MAX_LOOKUPS, &task, arguments).await.map(|()| Lookup::Running)
+        }
         Ok(State::Running) => Ok(Lookup::Running),
         Ok(State::Succeeded) => Ok(Lookup::Found(movers.output(&task).await)),
         Err(Error::Failed(message)) => {

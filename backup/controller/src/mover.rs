@@ -32,10 +32,16 @@ const BRIEF_DEADLINE_SECONDS: u64 = 900;
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Has the UID of the target on a mover's pod.
 const TARGET_LABEL: &str = "holdfast.dev/target";
+/// Has the namespace on the Job of a tenant's lookup or restore.
+const TENANT_LABEL: &str = "holdfast.dev/tenant";
+/// The restores that one namespace runs at a time, and likewise its lookups. No quota counts their Jobs.
+pub const MAX_PER_TENANT: usize = 4;
 
 /// One run of the data mover.
 pub struct Task<'a> {
     name: String,
+    /// The namespace that has asked for it; empty for an administrator.
+    tenant: &'a str,
     target: &'a Value,
     /// Of its certificate; `None` if it needs no cluster.
     subject: Option<Subject>,
@@ -52,6 +58,7 @@ impl<'a> Task<'a> {
         let hash = digest(format!("{key} {}", revision(target)).as_bytes());
         Self {
             name: format!("holdfast-{verb}-{}", &hash[..12]),
+            tenant: "",
             target,
             subject,
             deadline_seconds: DEADLINE_SECONDS,
@@ -59,6 +66,11 @@ impl<'a> Task<'a> {
             kept_seconds: KEPT_SECONDS,
             local_bytes: BTreeMap::new(),
         }
+    }
+
+    /// Counts it towards the limit of the namespace of `object`, if that has one.
+    pub fn on_behalf_of(self, object: &'a Value) -> Self {
+        Self { tenant: namespace(object), ..self }
     }
 
     /// Makes one short attempt, so that a failure is known soon.
@@ -100,6 +112,8 @@ pub struct Movers<'a> {
     api: &'a Api,
     path: String,
     jobs: Vec<Value>,
+    /// The names and labels of the Jobs that [`Self::start_within`] has added since.
+    started: Vec<Value>,
     wanted: BTreeSet<String>,
 }
 
@@ -108,7 +122,13 @@ impl<'a> Movers<'a> {
     /// has not been seen yet.
     pub async fn list(api: &'a Api) -> Result<Self> {
         let path = format!("/apis/batch/v1/namespaces/{}/jobs", api.namespace);
-        Ok(Self { api, jobs: api.list(&path, LABELS).await?, path, wanted: BTreeSet::new() })
+        Ok(Self {
+            api,
+            jobs: api.list(&path, LABELS).await?,
+            path,
+            started: Vec::new(),
+            wanted: BTreeSet::new(),
+        })
     }
 
     /// # Errors
@@ -185,6 +205,21 @@ impl<'a> Movers<'a> {
         self.api.list_by_fields(&within(&self.api.namespace, "events"), &fields).await
     }
 
+    /// Like [`Self::start`], unless `limit` Jobs of its kind are unfinished, or its namespace has its share.
+    pub async fn start_within(
+        &mut self,
+        limit: usize,
+        task: &Task<'_>,
+        arguments: Vec<String>,
+    ) -> Result<()> {
+        if has_turn(task, limit, self.jobs.iter().chain(&self.started)) {
+            self.start(task, arguments).await?;
+            let metadata = json!({ "name": task.name, "labels": { TENANT_LABEL: task.tenant } });
+            self.started.push(json!({ "metadata": metadata }));
+        }
+        Ok(())
+    }
+
     /// Runs `holdfast backup ARGUMENTS --json`.
     pub async fn start(&self, task: &Task<'_>, mut arguments: Vec<String>) -> Result<()> {
         let template = self.api.get(&within(&self.api.namespace, "podtemplates"), TEMPLATE).await?;
@@ -215,20 +250,6 @@ impl<'a> Movers<'a> {
         self.api.create(&within(&self.api.namespace, "secrets"), &secret).await.map(drop)
     }
 
-    /// The Jobs of one kind that are running, or that this pass has found to be absent.
-    pub fn unfinished(&self, verb: &str) -> usize {
-        let mut names = BTreeSet::from_iter(self.wanted.iter().map(String::as_str));
-        for job in &self.jobs {
-            if is_condition_true(job, "Complete") || is_condition_true(job, "Failed") {
-                names.remove(name(job));
-            } else {
-                names.insert(name(job));
-            }
-        }
-        let prefix = format!("holdfast-{verb}-");
-        names.iter().filter(|name| name.starts_with(&prefix)).count()
-    }
-
     /// Whether the state of any Job was asked for.
     pub fn is_any_wanted(&self) -> bool {
         !self.wanted.is_empty()
@@ -246,6 +267,18 @@ impl<'a> Movers<'a> {
         }
         Ok(())
     }
+}
+
+fn has_turn<'j>(task: &Task<'_>, limit: usize, jobs: impl Iterator<Item = &'j Value>) -> bool {
+    let (kind, _hash) = task.name.rsplit_once('-').unwrap_or_default();
+    let unfinished = Vec::from_iter(jobs.filter(|job| {
+        name(job).starts_with(kind)
+            && !is_condition_true(job, "Complete")
+            && !is_condition_true(job, "Failed")
+    }));
+    let own =
+        unfinished.iter().filter(|job| job["metadata"]["labels"][TENANT_LABEL] == task.tenant);
+    unfinished.len() < limit && (task.tenant.is_empty() || own.count() < MAX_PER_TENANT)
 }
 
 fn exit_status(pod: &Value) -> Option<u8> {
@@ -333,6 +366,9 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
         pod["metadata"]["labels"][TARGET_LABEL] = uid.clone();
         pod["spec"]["affinity"]["podAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
             json!([{ "labelSelector": selector, "topologyKey": "kubernetes.io/hostname" }]);
+    }
+    if !task.tenant.is_empty() {
+        pod["metadata"]["labels"][TENANT_LABEL] = json!(task.tenant);
     }
     if !task.local_bytes.is_empty() {
         pod["spec"]["affinity"]["nodeAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"] =
@@ -427,5 +463,21 @@ mod tests {
                 job["spec"]["activeDeadlineSeconds"].as_u64() > Some((1 << 20) / mib_per_second)
             );
         }
+    }
+
+    #[test]
+    fn namespace_that_has_its_share_of_jobs_delays_no_other() {
+        let [busy, other] =
+            ["busy", "other"].map(|name| json!({ "metadata": { "namespace": name } }));
+        let task = |verb, claim| Task::new(verb, "", &Value::Null, None).on_behalf_of(claim);
+        let running =
+            job(&task("lookup", &busy), json!({ "spec": { "containers": [{}] } }), Vec::new());
+        let mut jobs = vec![running; MAX_PER_TENANT];
+        assert!(!has_turn(&task("lookup", &busy), 8, jobs.iter()));
+        assert!(has_turn(&task("restore", &busy), 8, jobs.iter()));
+        assert!(has_turn(&task("lookup", &other), 8, jobs.iter()));
+        assert!(!has_turn(&task("lookup", &other), MAX_PER_TENANT, jobs.iter()));
+        jobs[0]["status"]["conditions"] = json!([{ "type": "Failed", "status": "True" }]);
+        assert!(has_turn(&task("lookup", &busy), 8, jobs.iter()));
     }
 }

@@ -6,11 +6,11 @@
 
 use crate::api::{Api, Error, HOLDFAST, Result, name, namespace, owned_by, with_deadline};
 use crate::lookup::{Lookup, Selection, is_mounted, look_up};
-use crate::mover::Movers;
+use crate::mover::{MAX_PER_TENANT, Movers};
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use client::api::job_report;
 use health::kubernetes::{full_name, text};
-use health::restores::PROGRESS_ANNOTATION;
+use health::restores::{PROGRESS_ANNOTATION, is_temporary_claim};
 use serde_json::{Value, json};
 
 /// Begins the message of a claim that cannot get further.
@@ -49,13 +49,14 @@ async fn advance_namespace(
 ) -> Result<Vec<Error>> {
     let path = claims_in(namespace(&sources[0]));
     let claims = api.list(&path, "").await?;
+    let mut running = claims.iter().filter(|claim| is_temporary_claim(&full_name(claim))).count();
     let mut errors = Vec::new();
     for claim in &claims {
         let Some(source) = source_of(claim, sources) else { continue };
         let temporary_name = temporary::name_for(claim);
         let temporary = claims.iter().find(|other| name(other) == temporary_name);
         let restore = Restore { api, path: &path, source, claim };
-        let result = match restore.advance(movers, temporary).await {
+        let result = match restore.advance(movers, temporary, &mut running).await {
             Err(error) if error.is_lasting() => {
                 // Without a volume, the claim is pending like any other, and the cluster is healthy.
                 if temporary.is_some() {
@@ -109,12 +110,18 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    async fn advance(&self, movers: &mut Movers<'_>, temporary: Option<&Value>) -> Result<()> {
+    /// `running` counts the temporary claims of the namespace.
+    async fn advance(
+        &self,
+        movers: &mut Movers<'_>,
+        temporary: Option<&Value>,
+        running: &mut usize,
+    ) -> Result<()> {
         let Self { api, path, claim, .. } = *self;
         let is_bound = claim["spec"]["volumeName"].is_string();
         match temporary {
             None if is_bound => Ok(()),
-            None => self.provision(movers).await,
+            None => self.provision(movers, running).await,
             Some(temporary) if is_bound => api.delete(path, temporary).await,
             Some(temporary) if temporary["spec"]["volumeName"].is_string() => {
                 self.fill(movers, temporary).await
@@ -142,7 +149,7 @@ impl Restore<'_> {
         }
     }
 
-    async fn provision(&self, movers: &mut Movers<'_>) -> Result<()> {
+    async fn provision(&self, movers: &mut Movers<'_>, running: &mut usize) -> Result<()> {
         let Self { api, path, source, claim } = *self;
         let target = api.target_of(source).await?;
         let class = temporary::class_of(api, claim).await?;
@@ -150,6 +157,12 @@ impl Restore<'_> {
             return self
                 .show(Notice::Progress, "waiting for a pod that uses the claim".into())
                 .await;
+        }
+        // A volume that waited for its Job would count as a stalled restore.
+        if *running >= MAX_PER_TENANT {
+            let message =
+                format!("waiting, because a namespace restores {MAX_PER_TENANT} claims at a time");
+            return self.show(Notice::Progress, message).await;
         }
         let contents = match look_up(api, movers, claim, &target, &self.selection(claim)).await? {
             // The cause of the last failure stays while the lookup is repeated.
@@ -166,6 +179,7 @@ impl Restore<'_> {
         let mut manifest = temporary::manifest(&name, claim, &class, contents);
         manifest["metadata"]["ownerReferences"] = owned_by("v1", "PersistentVolumeClaim", claim);
         api.create(path, &manifest).await?;
+        *running += 1;
         self.show(Notice::Progress, format!("waiting for the volume of claim {name}")).await
     }
 

@@ -145,11 +145,11 @@ pub async fn fill(
     let mut arguments = selection.arguments(api).await?;
     arguments.push(format!("--volume={id}"));
     let subject = id.parse().ok().map(Subject::Restorer);
-    let task = Task::new("restore", &arguments.join(" "), &target, subject);
+    let task = Task::new("restore", &arguments.join(" "), &target, subject).on_behalf_of(source);
     let task =
         task.near(volume.replicas.iter().map(|replica| &replica.node_name), volume.size_bytes);
     if matches!(movers.state(&task).await?, State::Absent) {
-        movers.start(&task, arguments).await?;
+        movers.start_within(usize::MAX, &task, arguments).await?;
     }
     // In steps of 5%, because each change is an Event.
     let percent = volume.restored_bytes * 20 / volume.size_bytes.max(1) * 5;

@@ -1,9 +1,10 @@
 //! Tells the cluster when each volume's backup becomes overdue, and deletes the base snapshots that
-//! no schedule will use again.
+//! no schedule will use again, and the expired snapshots of deleted volumes.
 
 use crate::api::{Api, Error, Result, created};
 use crate::claims::{self, Claim};
 use crate::decide::is_misdated;
+use crate::deleted_volumes;
 use crate::schedule::Schedule;
 use crate::status::Status;
 use client::api::{RecordBackupRequest, Snapshot};
@@ -14,7 +15,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Unless backups are `enabled`, there are no schedules.
 pub async fn run(api: &Api, enabled: bool) -> Result<()> {
     // Snapshots are read first, so that the schedule of each is seen.
-    let mut bases = api.cluster.all_snapshots("").await?;
+    let snapshots = api.cluster.all_snapshots("").await?;
+    let mut bases = snapshots.clone();
     bases.retain(|base| {
         base.group_name.strip_prefix(BASE_PREFIX).is_some_and(|owner| !owner.starts_with(MANUAL))
     });
@@ -30,10 +32,10 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
     let mut due = BTreeMap::new();
     let mut is_complete = true;
     let schedules = if enabled { Schedule::list(api).await? } else { Vec::new() };
-    for schedule in schedules.into_iter().filter(Schedule::takes_backups) {
+    for schedule in schedules.iter().filter(|schedule| schedule.takes_backups()) {
         let series = schedule.series();
         let own = Vec::from_iter(bases.iter().filter(|base| series.contains(base)));
-        let claims = match claims::selected(api, &schedule).await {
+        let claims = match claims::selected(api, schedule).await {
             Err(Error::Failed(_)) => {
                 for base in own {
                     unused.remove(&base.group_id);
@@ -84,6 +86,9 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
     }
     for group_id in unused {
         api.cluster.delete_group_snapshot(group_id).await?;
+    }
+    for schedule in schedules.iter().filter(|schedule| !schedule.is_suspended()) {
+        deleted_volumes::expire(api, schedule, &snapshots, &cluster.deleted_volumes, now).await?;
     }
     Ok(())
 }

@@ -105,7 +105,7 @@ async fn invalid_snapshot_requests_do_not_reach_the_cluster() {
         (
             |r| r.parameters = text(&[("zeal", "1"), ("incremental", "true")]),
             Code::InvalidArgument,
-            "parameter \"incremental\" is not accepted; accepted: none",
+            "parameter \"incremental\" is not accepted; accepted: snapshots_per_volume",
         ),
         (
             |r| r.accessibility_requirements = Some(TopologyRequirement::default()),
@@ -402,4 +402,29 @@ async fn clone_gets_its_limits_although_it_was_attached_for_a_rebuild() {
     };
     f.create(request).await.unwrap();
     assert_eq!(f.fake.control.state().volumes[&id].iops_limit, 200);
+}
+
+#[tokio::test]
+async fn class_limits_the_snapshots_that_a_user_takes_of_a_volume() {
+    let f = Fixture::new().await;
+    let volume = f.create(valid_request("pvc-1")).await.unwrap().volume_id;
+    let scheduled = f.snapshot("scheduled", &volume).await.unwrap().snapshot_id;
+    f.fake.control.state().snapshots.get_mut(&scheduled).unwrap().group_name =
+        "schedule/a/1".into();
+    for (name, limit, expected) in [
+        ("first", "0", Some(Code::InvalidArgument)),
+        ("first", "1", None),
+        ("first", "1", None),
+        ("second", "1", Some(Code::ResourceExhausted)),
+        ("second", "2", None),
+    ] {
+        let request = CreateSnapshotRequest {
+            name: name.into(),
+            source_volume_id: volume.clone(),
+            parameters: [("snapshots_per_volume".into(), limit.into())].into(),
+            ..Default::default()
+        };
+        let answer = f.service.create_snapshot(Request::new(request)).await;
+        assert_eq!(answer.err().map(|status| status.code()), expected, "{name} of {limit}");
+    }
 }

@@ -52,6 +52,8 @@ snapshots:
   groups: false
   # With snapshots, lets backup tools ask for changed blocks. Requires the CRD of cbt.storage.k8s.io/v1beta1.
   metadata: false
+  # The most snapshots that the users of these classes can take of one volume; 0 for no limit.
+  perVolume: 0
 backups:
   # Adds the definitions of targets, schedules and restores (docs/backup.md), and lets the controllers start Jobs in this namespace.
   enabled: true

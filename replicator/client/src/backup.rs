@@ -19,6 +19,8 @@ pub const NOT_FINALIZED: &str =
     "backups need cluster version 2: upgrade all nodes, and run `holdfast cluster finalize`";
 /// Group snapshots whose names start with this are deleted with any of their volumes.
 pub const BASE_PREFIX: &str = "holdfast-backup/";
+/// The start of the names of a SnapshotSchedule's group snapshots.
+pub const SCHEDULE_PREFIX: &str = "schedule/";
 /// The first character of the owner of manual backups. No schedule can have it in its name.
 pub const MANUAL: char = '@';
 /// A claim with this annotation gets a volume that awaits a restore.
@@ -54,7 +56,7 @@ impl Series {
 
     #[must_use]
     pub fn of_snapshots(schedule: &str) -> Self {
-        Self { prefix: format!("schedule/{schedule}/") }
+        Self { prefix: format!("{SCHEDULE_PREFIX}{schedule}/") }
     }
 
     #[must_use]
@@ -143,7 +145,8 @@ impl Series {
 }
 
 /// The ids of the group snapshots that `retention` does not keep.
-fn expired_snapshots(
+#[must_use]
+pub fn expired_snapshots(
     mut snapshots: Vec<Snapshot>,
     retention: Retention,
     now_unix_ms: u64,

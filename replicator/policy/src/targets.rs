@@ -250,6 +250,16 @@ impl<'s> Targets<'s> {
         (total > limit.into()).then_some(Obstacle::Snapshots { limit })
     }
 
+    /// A pool of `volume` that has only those snapshot slots left that are kept for backups: an eighth.
+    #[must_use]
+    pub fn short_of_snapshot_slots(&self, volume: &Volume) -> Option<Location> {
+        let in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+        in_sync.map(Replica::location).find(|at| {
+            let slots = self.state.pool(*at).map_or(0, |pool| types::max_snapshots(pool.bytes));
+            self.snapshot_limit(*at, slots as usize / 8 + 1).is_some()
+        })
+    }
+
     /// Like [`Self::place`], for a volume that starts from `snapshot`. It prefers the pools that have the
     /// snapshot unless they are nearly full, and only the others receive `data`. If it chooses none of them, it
     /// appends one in which the volume is served until its replicas have been built.

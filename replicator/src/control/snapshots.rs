@@ -31,6 +31,18 @@ pub(super) enum Visibility<'a> {
     Hidden,
 }
 
+/// Fails with RESOURCE_EXHAUSTED if a new snapshot of `volume` would take a slot that is kept for backups.
+pub(super) fn check_slots(node: &Node, state: &State, volume: VolumeId) -> Result<(), Status> {
+    let short = node.heartbeats.with_targets(state, |targets| {
+        let at = targets.short_of_snapshot_slots(state.volumes.get(&volume)?)?;
+        Some(state.nodes.get(&at.node)?.label(at.pool))
+    });
+    let Some(pool) = short else { return Ok(()) };
+    Err(Status::resource_exhausted(ErrorCode::PoolFull.tag(format!(
+        "the pool of {pool} has so many snapshots that it takes only those of backups; delete some"
+    ))))
+}
+
 /// Takes a snapshot, or finds the ready one of that name. While the guard lives, the snapshot is
 /// not garbage-collected as unreferenced.
 pub(super) async fn take<'n>(

@@ -10,6 +10,9 @@ metadata:
   annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
 driver: csi.holdfast.dev
 deletionPolicy: Delete
+{{- with .Values.snapshots.perVolume }}
+parameters: {snapshots_per_volume: "{{ int . }}"}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -51,6 +54,9 @@ metadata:
   annotations: {groupsnapshot.storage.kubernetes.io/is-default-class: "true"}
 driver: csi.holdfast.dev
 deletionPolicy: Delete
+{{- with .Values.snapshots.perVolume }}
+parameters: {snapshots_per_volume: "{{ int . }}"}
+{{- end }}
 {{- end }}
 {{- if .Values.snapshots.metadata }}
 {{- $name := "holdfast-snapshot-metadata" }}

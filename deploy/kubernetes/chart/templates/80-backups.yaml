@@ -91,6 +91,8 @@ spec:
               target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
               bandwidthLimit: {type: string, pattern: "^[1-9][0-9]{0,5}(Ki|Mi|Gi)$", description: The most that is read per second for each group of claims.}
               concurrency: {type: integer, minimum: 1, maximum: 32, description: How many groups of claims are backed up at a time. 3 if absent.}
+              {{- else }}
+              keepAfterDeletion: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "How long the snapshots outlive their volume, such as 7d. Forever if absent."}
               {{- end }}
               schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line.}
               timeZone: {type: string, description: "That of the cron line, such as Europe/Berlin. UTC if absent."}

@@ -258,3 +258,14 @@ fn clone_uses_a_nearly_full_pool_only_if_no_other_can_take_it() {
         assert_eq!(Vec::from_iter(chosen.unwrap().iter().map(|at| at.node.0)), expected);
     }
 }
+
+#[test]
+fn last_eighth_of_the_snapshot_slots_is_kept_for_backups() {
+    let mut case = Case::new();
+    for (snapshots, expected) in [(3583, None), (3584, Some(pool(2)))] {
+        let usage = capacity::Pool { snapshots, ..capacity::Pool::default() };
+        case.pools.insert(NodeId(2), [(pool(2), usage)].into());
+        let short = case.targets().short_of_snapshot_slots(&case.cluster.state.volumes[&VOLUME]);
+        assert_eq!(short.map(|at| at.pool), expected);
+    }
+}

@@ -3,7 +3,7 @@
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
 use crate::control::snapshot_reader::SnapshotReader;
-use crate::control::snapshots::{attached_node_is_down, take_group};
+use crate::control::snapshots::{attached_node_is_down, check_slots, take_group};
 use crate::control::status::{invalid, refused_status};
 use crate::control::{catalog, convert};
 use client::api::snapshots_server::Snapshots;
@@ -99,7 +99,12 @@ impl ControlService {
         let group = match state.group_by_name(name) {
             Some(group) => check_same(&state, group, name, volumes).map(|()| group)?,
             None => {
-                volumes.iter().try_for_each(|volume| check_member(&state, *volume))?;
+                for volume in volumes {
+                    check_member(&state, *volume)?;
+                    if !name.starts_with(client::backup::BASE_PREFIX) {
+                        check_slots(&self.0, &state, *volume)?;
+                    }
+                }
                 take_group(&self.0, name, volumes).await?
             }
         };

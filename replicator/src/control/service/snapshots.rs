@@ -3,7 +3,7 @@
 use super::volumes::{COMMAND_TIMEOUT, page};
 use super::{ControlService, validate};
 use crate::control::convert;
-use crate::control::snapshots::{Visibility, take};
+use crate::control::snapshots::{Visibility, check_slots, take};
 use crate::control::status::invalid;
 use client::api;
 use client::api::get_snapshot_request::By;
@@ -19,7 +19,10 @@ impl ControlService {
     ) -> Result<api::Snapshot, Status> {
         let name = validate::volume_name(request.name)?;
         let volume = validate::volume_id(&request.volume_id)?;
-        self.leader_state().await?;
+        let state = self.leader_state().await?;
+        if state.snapshot_by_name(&name).is_none() {
+            check_slots(&self.0, &state, volume)?;
+        }
         // Spawned, so that a cancelled call cannot leave an unfinished attempt that blocks the next
         // call.
         let node = Arc::clone(&self.0);

@@ -8,6 +8,7 @@ mod operator;
 mod placement;
 mod restore;
 mod snapshots;
+mod tenant;
 mod topology;
 mod web;
 mod workloads;

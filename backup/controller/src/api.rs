@@ -7,10 +7,12 @@ use health::kubernetes::text;
 use jiff::Timestamp;
 use jiff::fmt::rfc2822::DateTimeParser;
 use k8s::{EventSpec, EventTarget};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kube::api::{
     DeleteParams, GetParams, ListParams, LogParams, Patch, PatchParams, PostParams, Preconditions,
 };
-use kube::core::Request;
+use kube::core::{Request, Selector, SelectorExt as _};
+use serde::Deserialize;
 use serde_json::{Value, json};
 use thiserror::Error;
 
@@ -21,6 +23,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The most bytes in the name of an object.
 const MAX_NAME: usize = 253;
+/// The field of a BackupTarget that says which namespaces may restore from it.
+const NAMESPACE_SELECTOR: &str = "restoreNamespaceSelector";
 
 pub type Result<T> = core::result::Result<T, Error>;
 
@@ -191,16 +195,41 @@ impl Api {
         self.list(&format!("{HOLDFAST}/backuptargets"), "").await
     }
 
-    /// The BackupTarget that `object` names, once the cluster can use it.
+    /// The BackupTarget that `object` names, once the cluster and the object's namespace may use it.
     pub async fn target_of(&self, object: &Value) -> Result<Value> {
         if self.cluster.view_cluster(ClusterView::Members).await?.version < CLUSTER_VERSION {
             return Err(Error::Failed(NOT_FINALIZED.into()));
         }
         let name = text(object, "/spec/target");
         let found = self.get(&format!("{HOLDFAST}/backuptargets"), name).await?;
-        found
-            .ok_or_else(|| Error::Failed(format!("spec.target: there is no BackupTarget {name:?}")))
+        let target = found.ok_or_else(|| {
+            Error::Failed(format!("spec.target: there is no BackupTarget {name:?}"))
+        })?;
+        if !namespace(object).is_empty() && target["spec"][NAMESPACE_SELECTOR].is_object() {
+            let own = self.get("/api/v1/namespaces", namespace(object)).await?;
+            check_may_restore(&target, &own.unwrap_or_default())?;
+        }
+        Ok(target)
     }
+}
+
+/// Fails unless the selector of `target` matches the Namespace `own`. An invalid one matches none.
+fn check_may_restore(target: &Value, own: &Value) -> Result<()> {
+    let refused = |cause: String| {
+        Error::Failed(format!(
+            "{NAMESPACE_SELECTOR} of BackupTarget {} {cause}; ask an administrator",
+            name(target)
+        ))
+    };
+    let selector = LabelSelector::deserialize(&target["spec"][NAMESPACE_SELECTOR])
+        .map_err(|error| refused(format!("is invalid: {error}")))?;
+    let selector =
+        Selector::try_from(selector).map_err(|error| refused(format!("is invalid: {error}")))?;
+    let labels = Deserialize::deserialize(&own["metadata"]["labels"]).unwrap_or_default();
+    if !selector.matches(&labels) {
+        return Err(refused(format!("does not select namespace {}", name(own))));
+    }
+    Ok(())
 }
 
 /// Keeps `work` from holding up the rest of a pass. It must be safe to interrupt and repeat.
@@ -258,6 +287,20 @@ mod tests {
         assert!(is_object_name("pvc-0a.data"));
         for text in ["", "a b", "a/b", "a?b", "..", &"a".repeat(MAX_NAME + 1)] {
             assert!(!is_object_name(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn namespace_restores_only_if_the_target_selects_it() {
+        let own = json!({ "metadata": { "name": "shop", "labels": { "team": "a" } } });
+        for (selector, expected) in [
+            (json!({}), true),
+            (json!({ "matchLabels": { "team": "a" } }), true),
+            (json!({ "matchLabels": { "team": "b" } }), false),
+            (json!({ "matchExpressions": [{ "key": "team", "operator": "NotIn" }] }), false),
+        ] {
+            let target = json!({ "spec": { NAMESPACE_SELECTOR: selector } });
+            assert_eq!(check_may_restore(&target, &own).is_ok(), expected, "{selector}");
         }
     }
 }

@@ -168,6 +168,7 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-backups", "backupschedules/status", "patch"),
     ("holdfast-backups", "snapshotschedules/status", "patch"),
     ("holdfast-backups", "persistentvolumeclaims", "create delete"),
+    ("holdfast-backups", "namespaces", "get"),
     ("holdfast-backups", "jobs", "create delete list"),
     ("holdfast-backups", "backuprestores", "list watch"),
     ("holdfast-backups", "backuprestores/status", "patch"),

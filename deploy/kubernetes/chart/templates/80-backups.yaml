@@ -41,6 +41,9 @@ spec:
                 properties:
                   nfs: {type: object, required: [server, path], properties: {server: {type: string}, path: {type: string, pattern: ^/}}}
                   persistentVolumeClaim: {type: object, required: [claimName], properties: {claimName: {type: string, minLength: 1}}}
+              restoreNamespaceSelector:
+                description: The labels of the namespaces whose BackupSources may restore from it. All namespaces if empty.
+                {{- include "holdfast.selectorSchema" $ | nindent 16 }}
               secretName:
                 description: A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
                 type: string
@@ -100,18 +103,7 @@ spec:
               namespaces: {type: array, items: {type: string}, description: All if empty.}
               selector:
                 description: The labels of the claims. All claims if empty.
-                type: object
-                properties:
-                  matchLabels: {type: object, additionalProperties: {type: string}}
-                  matchExpressions:
-                    type: array
-                    items:
-                      type: object
-                      required: [key, operator]
-                      properties:
-                        key: {type: string}
-                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
-                        values: {type: array, items: {type: string}}
+                {{- include "holdfast.selectorSchema" $ | nindent 16 }}
               retention:
                 description: What either rule keeps of a volume stays.{{ if eq $kind "Backup" }} Without it, nothing is deleted.{{ end }}
                 type: object
@@ -248,6 +240,7 @@ rules:
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
+- {apiGroups: [""], resources: [namespaces], verbs: [get]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores/status], verbs: [patch]}
 - {apiGroups: [holdfast.dev], resources: [backuplistings], verbs: [list, create, patch, delete]}

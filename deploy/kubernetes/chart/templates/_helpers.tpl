@@ -128,3 +128,19 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
   {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* The schema of a label selector in a CustomResourceDefinition. */}}
+{{- define "holdfast.selectorSchema" -}}
+type: object
+properties:
+  matchLabels: {type: object, additionalProperties: {type: string}}
+  matchExpressions:
+    type: array
+    items:
+      type: object
+      required: [key, operator]
+      properties:
+        key: {type: string}
+        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+        values: {type: array, items: {type: string}}
+{{- end }}

@@ -32,7 +32,7 @@ spec: {accessModes: [ReadWriteOnce], storageClassName: '', volumeName: nas, reso
 apiVersion: holdfast.dev/v1alpha1
 kind: BackupTarget
 metadata: {name: nas}
-spec: {secretName: nas, directory: {persistentVolumeClaim: {claimName: nas}}}
+spec: {secretName: nas, directory: {persistentVolumeClaim: {claimName: nas}}, restoreNamespaceSelector: {matchLabels: {restore: nas}}}
 ";
 const SCHEDULE: &str = "
 apiVersion: holdfast.dev/v1alpha1
@@ -93,6 +93,7 @@ fn claim_is_backed_up_and_restored_without_the_key() {
     let cluster = &cluster;
     let namespace = Namespace::new(cluster, NAME).unwrap();
     let other = Namespace::new(cluster, OTHER).unwrap();
+    kubectl(cluster, &format!("label namespace/{NAME} restore=nas"));
     let node = cluster.nodes().unwrap().remove(0);
     cluster.on_node(&node, "install -d -o 65532 /var/nas").unwrap();
     let target = TARGET.replace("NODE", &node);
@@ -131,7 +132,11 @@ fn only_an_administrator_restores_elsewhere(cluster: &Fixture, other: &Namespace
     // A tenant who knows the id gets neither the data nor an empty volume.
     let theft = claim_with_source(&format!("backup: '{id}'"));
     other.apply(&format!("{theft}---{}", workload(cluster, "data"))).unwrap();
-    shows(cluster, &format!("pvc/data -n {OTHER} -o yaml"), "cannot restore yet");
+    shows(cluster, &format!("pvc/data -n {OTHER} -o json"), "does not select namespace");
+    // The change of the claim wakes the controller.
+    kubectl(cluster, &format!("label -n {OTHER} namespace/{OTHER} pvc/data restore=nas"));
+    shows(cluster, &format!("pvc/data -n {OTHER} -o json"), "the target has none");
+    kubectl(cluster, &format!("label namespace/{OTHER} restore-"));
     assert_eq!(kubectl(cluster, &format!("get pvc -n {OTHER} -o name")).lines().count(), 1);
     kubectl(cluster, &format!("delete -n {OTHER} deployment/web pvc/data"));
 

@@ -7,10 +7,10 @@ use health::kubernetes::DRIVER;
 use serde_json::{Value, json};
 
 /// The fields that are taken from a recorded spec. Root on any node can change the record, and the
-/// objects are created with an administrator's rights, so it must not choose a `hostPath`.
+/// objects are created with an administrator's rights, so it must not choose a `hostPath`, a Secret or
+/// a mount option.
 const RECORDED: &[&str] = &[
     "accessModes",
-    "mountOptions",
     "persistentVolumeReclaimPolicy",
     "storageClassName",
     "volumeAttributesClassName",
@@ -18,10 +18,6 @@ const RECORDED: &[&str] = &[
     "csi.fsType",
     "csi.readOnly",
     "csi.volumeAttributes",
-    "csi.controllerExpandSecretRef",
-    "csi.nodeExpandSecretRef",
-    "csi.nodePublishSecretRef",
-    "csi.nodeStageSecretRef",
 ];
 /// The controller sets this reclaim policy once the PersistentVolume is bound.
 const RECLAIM_ANNOTATION: &str = "holdfast.dev/reclaim-policy";

@@ -1,5 +1,6 @@
 //! `holdfast adopt`: recreates the PersistentVolumes, claims and VolumeSnapshots of existing data.
 
+mod class;
 mod manifests;
 mod plan;
 #[cfg(test)]
@@ -15,7 +16,7 @@ use crate::target::TargetOptions;
 use anyhow::{Result, bail, ensure};
 use client::api::Volume;
 use health::binding::is_live;
-use health::kubernetes::{Kubernetes, full_name, text};
+use health::kubernetes::{Kubernetes, full_name, items, text};
 use plan::{Action, Plan, Planner, Step};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -109,7 +110,8 @@ async fn prepare(
     snapshots.retain(|it| it.ready && !it.claim.is_empty() && only.is_none());
     let (mut kubernetes, mut notes) = (Kubernetes::default(), Vec::new());
     if let Some(kubectl) = kubectl {
-        let mut kinds = "namespaces,persistentvolumes,persistentvolumeclaims".to_owned();
+        let mut kinds =
+            "namespaces,persistentvolumes,persistentvolumeclaims,storageclasses".to_owned();
         if kubectl.run(&["api-versions"])?.lines().any(|api| api == SNAPSHOT_API) {
             kinds += ",volumesnapshots,volumesnapshotcontents";
         } else if !snapshots.is_empty() {
@@ -164,12 +166,27 @@ fn missing_secrets(kubectl: &Kubectl, plan: &Plan) -> Vec<String> {
     secrets.into_iter().filter_map(note).collect()
 }
 
+/// The Secret and the mount options of a PersistentVolume, as table cells.
+fn secret_and_options(volume: &Value) -> [String; 2] {
+    let secret = full_name(&json!({ "metadata": volume["spec"]["csi"]["nodeStageSecretRef"] }));
+    let options = items(volume, "/spec/mountOptions").iter().filter_map(Value::as_str);
+    [secret, Vec::from_iter(options).join(",")]
+}
+
+/// The Secret and the mount options that `claim` would get, if its PersistentVolume was `recorded` so.
+/// `None` if its class is not among `classes`.
+pub fn preview(classes: &[Value], recorded: &Value, claim: &str) -> Option<[String; 2]> {
+    let mut volume = json!({ "metadata": { "name": recorded["name"] } });
+    class::apply(class::find(classes, recorded)?, &manifests::reference(claim), &mut volume);
+    Some(secret_and_options(&volume))
+}
+
 fn table(plan: &Plan) -> Table {
-    let mut table = Table::new(&["ACTION", "KIND", "NAME", "SECRET"]);
+    let mut table = Table::new(&["ACTION", "KIND", "NAME", "SECRET", "MOUNT OPTIONS"]);
     for Step { action, object } in &plan.steps {
-        let secret = full_name(&json!({ "metadata": object["spec"]["csi"]["nodeStageSecretRef"] }));
+        let [secret, options] = secret_and_options(object);
         let action = format!("{action:?}").to_lowercase();
-        table.row([action, text(object, "/kind").to_owned(), full_name(object), secret]);
+        table.row([action, text(object, "/kind").to_owned(), full_name(object), secret, options]);
     }
     table
 }

@@ -1,6 +1,7 @@
 //! Decides which Kubernetes objects are missing, as a pure function of the volumes and the objects
 //! that exist. A plan never deletes a claim or a volume.
 
+use super::class;
 use super::manifests::{self, Overrides, reference};
 use client::api::{GetClusterResponse, Snapshot, Volume};
 use health::binding::{handle, is_live, is_stranded};
@@ -104,6 +105,14 @@ impl Planner<'_> {
             {
                 plan.steps.push(Step { action: Action::Create, object });
             }
+            let class = text(&step.object, "/spec/storageClassName");
+            let is_new_volume = step.object["kind"] == VOLUME && step.action != Action::Rebind;
+            if is_new_volume
+                && !class.is_empty()
+                && class::find(&self.kubernetes.objects, &step.object).is_none()
+            {
+                plan.notes.push(format!("PersistentVolume {} gets no mount options: Holdfast has no StorageClass {class:?}", full_name(&step.object)));
+            }
             plan.steps.push(step.clone());
         }
     }
@@ -174,16 +183,26 @@ impl Planner<'_> {
                 volume.volume_id
             ));
         }
-        let new = || manifests::persistent_volume(volume, &name, self.overrides);
+        let new = || {
+            let mut object = manifests::persistent_volume(volume, &name, self.overrides);
+            if let Some(class) = class::find(&self.kubernetes.objects, &object) {
+                let metadata =
+                    claim.map_or_else(|| reference(&wanted), |claim| claim["metadata"].clone());
+                class::apply(class, &metadata, &mut object);
+            }
+            object
+        };
         let (action, mut object) = match existing {
             None => (Action::Create, new()),
             Some(_) if stranded => (Action::Replace, new()),
             Some(object) => (Action::Rebind, object.clone()),
         };
         if volume.encrypted && !object["spec"]["csi"]["nodeStageSecretRef"].is_object() {
-            return Err(
-                "it is encrypted and has no recorded Secret; add `--secret NAMESPACE/NAME`".into(),
-            );
+            return Err(format!(
+                "it is encrypted, and no StorageClass {:?} names its Secret; create that class and \
+                 repeat this, or run `{command} --secret NAMESPACE/NAME`",
+                text(&object, "/spec/storageClassName")
+            ));
         }
         object["spec"]["claimRef"] = reference(&wanted);
         let mut steps = Vec::new();

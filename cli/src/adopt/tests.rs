@@ -29,7 +29,16 @@ fn plan(
 ) -> Plan {
     let nodes = vec![Node { name: "n1".into(), ..Node::default() }];
     let cluster = &GetClusterResponse { volumes, nodes, ..GetClusterResponse::default() };
-    let kubernetes = &Kubernetes { objects: objects.to_vec(), log_tails: Vec::new() };
+    let class = json!({
+        "metadata": { "name": "fast" },
+        "provisioner": "csi.holdfast.dev",
+        "mountOptions": ["nodev"],
+        "parameters": {
+            "csi.storage.k8s.io/node-stage-secret-name": "of-class",
+            "csi.storage.k8s.io/node-stage-secret-namespace": "${pvc.namespace}",
+        },
+    });
+    let kubernetes = &Kubernetes { objects: [objects, &[class]].concat(), log_tails: Vec::new() };
     Planner { cluster, kubernetes, overrides }.plan(None, snapshots)
 }
 
@@ -46,15 +55,15 @@ fn summary(plan: &Plan) -> String {
 }
 
 #[test]
-fn objects_have_the_recorded_settings_and_nothing_else() {
+fn objects_have_the_recorded_settings_but_the_secret_and_options_of_the_class() {
     let objects = created();
     let (volume, claim) = (&objects[0]["spec"], &objects[2]["spec"]);
     let csi = json!({
         "driver": "csi.holdfast.dev", "volumeHandle": "v", "fsType": "xfs",
-        "nodeStageSecretRef": { "name": "key" },
+        "nodeStageSecretRef": { "namespace": "shop", "name": "of-class" },
     });
     assert_eq!((&volume["csi"], &volume["hostPath"]), (&csi, &Value::Null));
-    assert_eq!(volume["mountOptions"][0], "noatime");
+    assert_eq!(volume["mountOptions"], json!(["nodev"]));
     assert_eq!(volume["persistentVolumeReclaimPolicy"], "Retain");
     let expected = json!({
         "accessModes": ["ReadWriteOncePod"], "storageClassName": "fast", "volumeName": "pv",
@@ -130,4 +139,15 @@ fn allowed_topology_becomes_the_node_affinity() {
     let affinity = |object: &Value| object["spec"]["nodeAffinity"].clone();
     assert_eq!(affinity(&allowed_on("n1").steps[0].object), affinity(&created()[0]));
     assert!(allowed_on("renamed").refused[0].contains("--allow-all"));
+}
+
+#[test]
+fn record_does_not_replace_a_missing_class() {
+    let encrypted = Volume { binding: volume().binding.replace("fast", "gone"), ..volume() };
+    let plain = Volume { encrypted: false, ..encrypted.clone() };
+    let refused = plan(vec![encrypted], &[], &Overrides::default(), &[]);
+    assert!(refused.steps.is_empty() && refused.refused[0].contains("gone"), "{refused:?}");
+    let adopted = plan(vec![plain], &[], &Overrides::default(), &[]);
+    assert_eq!(secret_and_options(&adopted.steps[0].object), ["", ""]);
+    assert!(adopted.notes[0].contains("no mount options"));
 }

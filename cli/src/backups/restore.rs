@@ -3,7 +3,8 @@
 use super::choice::{ChoiceOptions, Chooser};
 use super::in_cluster::{self, Claims, Request};
 use super::repository::{RepositoryOptions, check_version, invalid, show, wait};
-use crate::output::{Output, rfc3339, size};
+use crate::confirm::Confirmation;
+use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
 use crate::target::TargetOptions;
 use crate::{adopt, tunnel, volume};
@@ -15,6 +16,7 @@ use client::api::{
     CreateVolumeRequest, ModifyVolumeRequest, Node, RecordBindingRequest, Volume, VolumeState,
 };
 use core::ops::Range;
+use health::kubernetes::text;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -54,6 +56,9 @@ pub struct RestoreArguments {
     /// List the selected backups, and restore nothing. This needs no cluster.
     #[arg(long)]
     dry_run: bool,
+    /// With --all or --namespace, do not ask for confirmation.
+    #[arg(long, short)]
+    yes: bool,
 }
 
 impl RestoreArguments {
@@ -75,6 +80,10 @@ impl RestoreArguments {
         Ok(chosen)
     }
 
+    fn confirmation(&self) -> Confirmation {
+        Confirmation { dry_run: self.dry_run, yes: self.yes }
+    }
+
     /// The same for a BackupTarget.
     fn request(&self) -> Result<Request<'_>> {
         in_cluster::refuse_direct_options(&[
@@ -93,7 +102,7 @@ impl RestoreArguments {
             into: self.claim.as_deref(),
             cluster: self.choice.cluster.as_deref(),
             in_place: self.in_place,
-            dry_run: self.dry_run,
+            confirmation: self.confirmation(),
         })
     }
 
@@ -136,6 +145,10 @@ pub fn restore(
     check_version(&client)?;
     let own_cluster = claim_own_backups(&client, &mut all)?;
     let chosen = arguments.select(&all, &own_cluster)?;
+    if arguments.backups.is_empty() {
+        show_plan(options, &chosen)?;
+        arguments.confirmation().ask("Restore these, unless they exist?")?;
+    }
     let count = chosen.len();
     let restore = Restore { options, arguments, repository, all, client, progress: progress() };
     let mut restored = Vec::new();
@@ -154,6 +167,49 @@ pub fn restore(
     drop(restore);
     show_restored(&restored, output)?;
     ensure!(restored.len() == count, "only {} of {count} volumes were restored", restored.len());
+    Ok(())
+}
+
+/// Shows on standard error what the backups would create, because the user has not named it.
+fn show_plan(options: &TargetOptions, chosen: &[Result<Backup>]) -> Result<()> {
+    let classes = match options.kubernetes()? {
+        Some(kubectl) => kubectl.list(&["storageclasses"])?,
+        None => Vec::new(),
+    };
+    let mut table = Table::new(&[
+        "CLAIM OR NAME",
+        "BACKUP",
+        "SIZE",
+        "MODE",
+        "CLASS",
+        "SECRET",
+        "MOUNT OPTIONS",
+        "LABELS",
+    ]);
+    for backup in chosen.iter().flatten() {
+        let manifest = &backup.manifest;
+        let recorded = &manifest.persistent_volume;
+        let settings = adopt::preview(&classes, recorded, &manifest.claim);
+        let mut class = text(recorded, "/spec/storageClassName").to_owned();
+        if settings.is_none() && !class.is_empty() {
+            class += " (missing)";
+        }
+        let [secret, mount_options] = settings.unwrap_or_default();
+        let labels = manifest.labels.iter().map(|(key, value)| format!("{key}={value}"));
+        let cells = [
+            manifest.name().to_owned(),
+            backup.describe(),
+            size(manifest.size_bytes),
+            text(recorded, "/spec/volumeMode").to_owned(),
+            class,
+            secret,
+            mount_options,
+            Vec::from_iter(labels).join(","),
+        ];
+        // A control character in a manifest must not hide a row.
+        table.row(cells.map(|cell| cell.escape_debug().to_string()));
+    }
+    eprint!("{}", table.render());
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use super::list::claim_of;
 use super::{ClusterTarget, NOT_STARTED, Narrator, POLL_INTERVAL, name_of};
+use crate::confirm::Confirmation;
 use crate::output::{Output, Table};
 use anyhow::{Context as _, Result, ensure};
 use health::kubernetes::{full_name, text};
@@ -24,7 +25,7 @@ pub struct Request<'a> {
     pub into: Option<&'a str>,
     pub cluster: Option<&'a str>,
     pub in_place: bool,
-    pub dry_run: bool,
+    pub confirmation: Confirmation,
 }
 
 /// Restores what can be restored, and then fails if anything could not.
@@ -50,8 +51,18 @@ pub fn restore(target: &ClusterTarget, request: &Request<'_>, output: Output) ->
         );
         eprintln!("{} exists, and is left as it is.", spec.into);
     }
-    if request.dry_run {
+    if request.confirmation.dry_run {
         return show(&Vec::from_iter(wanted.iter().map(|spec| json!({ "spec": spec }))), output);
+    }
+    if matches!(request.claims, Claims::All { .. }) && !wanted.is_empty() {
+        let mut table = Table::new(&["ACTION", "CLAIM"]);
+        for spec in &wanted {
+            let exists = claims.iter().any(|claim| full_name(claim) == spec.into);
+            let action = if exists { "replace" } else { "create" };
+            table.row([action.to_owned(), spec.into.escape_debug().to_string()]);
+        }
+        eprint!("{}", table.render());
+        request.confirmation.ask("Restore these claims, and create their namespaces?")?;
     }
     let mut names = Vec::new();
     for spec in &wanted {

@@ -137,8 +137,12 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     e2e::eventually("it is finalized", async || Ok(client.get_cluster().await?.version > 1))
         .await
         .unwrap();
+    let declined =
+        format!("{}; echo no | holdfast backup restore --all", other.shell_environment());
+    site.refused(&declined, "not confirmed");
+    assert_eq!(client.get_cluster().await.unwrap().volumes, []);
     site.sh(&format!(
-        "{}; holdfast backup restore --all; holdfast backup restore --all
+        "{}; echo yes | holdfast backup restore --all; holdfast backup restore --all --yes
          holdfast volume export db -o after.img; qemu-img compare -f raw -F raw before.img after.img
          holdfast volume export secret --key-file passphrase -o - | cmp - image",
         other.shell_environment()

@@ -29,6 +29,7 @@ async fn a_database_returns_after_every_object_was_deleted() {
     site.use_target("s3:http://127.0.0.1:9000/vault/home");
     let documented = |setup: &str, index| {
         let block = lab::runbook::block(SECTION, index).unwrap();
+        let block = block.replace("holdfast backup restore", "echo yes | holdfast backup restore");
         site.sh(&format!("exec 2>&1; {ADMINISTRATOR}\n{setup}\n{block}"))
     };
     let as_cluster = |arguments: &str| format!("{AS_CLUSTER} holdfast {arguments}");

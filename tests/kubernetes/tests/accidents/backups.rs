@@ -96,7 +96,8 @@ fn database_returns_from_a_scheduled_backup() {
     let api = kubectl(cluster, "config view -o jsonpath={.clusters[0].cluster.server}");
     let host = format!("{}:9000", api.rsplit_once(':').unwrap().0.replace("https", "http"));
     let documented = |section| {
-        sh(cluster, &lab::runbook::block(section, 0).unwrap().replace(EXAMPLE_HOST, &host))
+        let block = lab::runbook::block(section, 0).unwrap().replace(EXAMPLE_HOST, &host);
+        sh(cluster, &block.replace("holdfast backup restore", "echo yes | holdfast backup restore"))
     };
     let server = sh(cluster, &format!("{SERVER} minio s3"));
     let namespace = Namespace::new(cluster, NAME).unwrap();

@@ -39,7 +39,8 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
     let Some(cluster) = lab("same_stateful_set_starts_on_its_encrypted_data") else { return };
     let nodes = cluster.nodes().unwrap();
     let namespace = Namespace::new(&cluster, NAME).unwrap();
-    namespace.apply(&format!("{CLASS}mountOptions: [nodiratime]\n---\n{SECRET}")).unwrap();
+    let class = format!("{CLASS}mountOptions: [nodiratime]\n");
+    namespace.apply(&format!("{class}---\n{SECRET}")).unwrap();
     let spec = Spec { class: "holdfast-encrypted", ..Spec::default() };
     let database = Postgres::start(&cluster, &namespace, &spec).unwrap().node(0).unwrap();
     let client = nodes.iter().find(|node| **node != database).unwrap();
@@ -62,6 +63,7 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
     recover(&cluster);
     says(&cluster, "status", "holdfast adopt --apply");
     says(&cluster, &format!("why {NAME}/data-pg-0"), "holdfast adopt --apply");
+    namespace.apply(&class).unwrap();
     let adopted = runbook(&cluster, "Kubernetes was rebuilt", 0);
     assert!(adopted.contains(&format!("Secret {NAME}/volume-key does not exist")));
     says(&cluster, "adopt --apply", "nothing to adopt");

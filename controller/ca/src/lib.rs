@@ -192,10 +192,15 @@ impl Signer {
     async fn try_load(&self) -> Result<Option<Stored>, CaError> {
         let found = self.secrets().get_opt(SECRET).await?;
         let own = self.renewed.own.current();
-        // A lost registry is recreated only when a node's pod starts, and renewals must not wait
-        // for that.
-        let noted = found.as_ref().and_then(|secret| text_of(secret, CLUSTER).ok()?.parse().ok());
-        let cluster = self.registered().await?.or(noted).or(own.as_ref().map(|own| own.cluster));
+        let cluster = match found.as_ref().and_then(certified_cluster) {
+            Some(cluster) => Some(cluster),
+            // A lost registry is recreated only when a node's pod starts, and renewals must not
+            // wait for that.
+            None => {
+                let noted = found.as_ref().and_then(noted_cluster);
+                self.registered().await?.or(noted).or(own.map(|own| own.cluster))
+            }
+        };
         let Some(cluster) = cluster else { return Ok(None) };
         let mut secret = found.clone().unwrap_or_else(|| empty_secret(SECRET));
         let data = secret.data.get_or_insert_default();
@@ -340,7 +345,9 @@ impl Signer {
         )?;
         match Request::subject(pem) {
             Some((asked, Subject::Node(number))) if asked == cluster => Ok((node, number)),
-            _ => Err(format!("the request is not for a node of cluster {cluster}")),
+            _ => Err(format!(
+                "the request is not for a node of cluster {cluster}, which Secret {SECRET} names; see docs/recovery.md#kubernetes-was-rebuilt"
+            )),
         }
     }
 
@@ -380,6 +387,17 @@ impl Signer {
     }
 }
 
+fn noted_cluster(secret: &Secret) -> Option<ClusterId> {
+    text_of(secret, CLUSTER).ok()?.parse().ok()
+}
+
+/// The cluster in the CA's Secret, once one of its nodes has a certificate. From then on the registry,
+/// which every node can write, no longer counts. Before, a node that returns with data may replace it.
+fn certified_cluster(secret: &Secret) -> Option<ClusterId> {
+    let owners = text_of(secret, NUMBERS).ok()?;
+    noted_cluster(secret).filter(|cluster| owners.contains(&format!("{cluster}/")))
+}
+
 fn empty_secret(name: &str) -> Secret {
     let labels = BTreeMap::from([("app.kubernetes.io/name".into(), "holdfast".into())]);
     let metadata =
@@ -391,4 +409,25 @@ fn text_of(secret: &Secret, key: &str) -> Result<String, CaError> {
     let found = secret.data.as_ref().and_then(|data| data.get(key));
     let found = found.and_then(|bytes| String::from_utf8(bytes.0.clone()).ok());
     found.ok_or_else(|| CaError::Content(format!("Secret {SECRET} has no key {key}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_decides_the_cluster_once_a_node_has_a_certificate() {
+        let cluster = ClusterId::default();
+        let issued = json!({ format!("{cluster}/1"): "n1" });
+        for (noted, owners, expected) in [
+            (cluster.to_string(), &issued, Some(cluster)),
+            (cluster.to_string(), &json!({ "another/1": "n1" }), None),
+            (String::new(), &issued, None),
+        ] {
+            let data = [(CLUSTER, noted), (NUMBERS, owners.to_string())];
+            let data = data.map(|(key, text)| (key.to_owned(), ByteString(text.into_bytes())));
+            let secret = Secret { data: Some(data.into()), ..Secret::default() };
+            assert_eq!(certified_cluster(&secret), expected, "{owners}");
+        }
+    }
 }

@@ -152,6 +152,19 @@ tests:
     - {value: 1, labels: '{alertname="HoldfastNodeNotScraped",node="silent"}'}
     - {value: 1, labels: '{alertname="HoldfastCertificateExpiring",node="old",certificate="node"}'}
 
+- name: the CA has 90 days left after five minutes
+  interval: 1m
+  input_series:
+  - {series: 'holdfast_cluster_up', values: 1+0x20}
+  - {series: 'holdfast_certificate_not_before_timestamp_seconds{node="a",certificate="ca"}', values: -300000000+0x20}
+  - {series: 'holdfast_certificate_not_after_timestamp_seconds{node="a",certificate="ca"}', values: 7776300+0x20}
+  promql_expr_test:
+  - {expr: *firing, eval_time: 12m, exp_samples: []}
+  - expr: *firing
+    eval_time: 20m
+    exp_samples:
+    - {value: 1, labels: '{alertname="HoldfastCaExpiring"}'}
+
 - name: no leader, then no controller
   interval: 1m
   input_series:

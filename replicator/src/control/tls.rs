@@ -14,6 +14,8 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A warning is raised when a certificate has fewer renewal periods left than this. It is valid for
 /// seven.
 const WARNING_PERIODS: u32 = 4;
+/// The warning about the CA starts this many days before it expires.
+const CA_WARNING_DAYS: u64 = 90;
 
 /// Runs forever. Renews the certificate only where that is the daemon's job.
 pub(super) async fn maintain(
@@ -35,6 +37,10 @@ async fn check(credentials: &Credentials, here: Process, meta: &MetaHandle, even
     let state = meta.state();
     state.removed_nodes.iter().for_each(|node| credentials.removed_nodes().insert(*node));
     if let Some(notice) = credentials.current().and_then(|now| overdue(&now, SystemTime::now())) {
+        events.report(notice);
+    }
+    if let Some(notice) = credentials.current().and_then(|now| ca_expiring(&now, SystemTime::now()))
+    {
         events.report(notice);
     }
     if !credentials.is_rotating_ca() {
@@ -61,6 +67,20 @@ fn overdue(identity: &TlsIdentity, now: SystemTime) -> Option<Notice> {
     (left <= identity.renewal_interval() * WARNING_PERIODS && days < 30).then(|| Notice {
         reason: "CertificateNotRenewed".into(),
         message: format!("this node's certificate expires in {days} days and has not been renewed; without it the node cannot connect to the cluster. See docs/security.md"),
+        warning: true,
+        ..Notice::default()
+    })
+}
+
+/// Unlike a node's certificate, the CA is not renewed automatically.
+fn ca_expiring(identity: &TlsIdentity, now: SystemTime) -> Option<Notice> {
+    let days =
+        identity.ca_validity().end.duration_since(now).unwrap_or_default().as_secs() / 86_400;
+    (days < CA_WARNING_DAYS).then(|| Notice {
+        reason: "CaExpiring".into(),
+        message: format!(
+            "the cluster's CA expires in {days} days; rotate it as in docs/security.md"
+        ),
         warning: true,
         ..Notice::default()
     })
@@ -98,7 +118,7 @@ mod tests {
     use types::ClusterId;
 
     #[test]
-    fn warning_starts_eight_days_before_expiry() {
+    fn warning_starts_eight_days_before_expiry_and_ninety_for_the_ca() {
         let cluster = ClusterId::default();
         let pem = CertificateAuthority::new(cluster)
             .unwrap()
@@ -109,5 +129,9 @@ mod tests {
             overdue(&identity, SystemTime::now() + Duration::from_secs(day * 86_400)).is_some()
         };
         assert_eq!([0, 5, 6, 15].map(warns), [false, false, true, true]);
+        let warns_of_ca = |day: u64| {
+            ca_expiring(&identity, SystemTime::now() + Duration::from_secs(day * 86_400)).is_some()
+        };
+        assert_eq!([0, 3559, 3561, 4000].map(warns_of_ca), [false, false, true, true]);
     }
 }

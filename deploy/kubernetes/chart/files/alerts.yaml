@@ -144,7 +144,7 @@ groups:
   - alert: HoldfastCertificateExpiring
     expr: |
       min by (node, certificate) (
-        (holdfast_certificate_not_after_timestamp_seconds - time())
+        (holdfast_certificate_not_after_timestamp_seconds{certificate="node"} - time())
         / (holdfast_certificate_not_after_timestamp_seconds - holdfast_certificate_not_before_timestamp_seconds)
       ) < 0.15
     for: 10m
@@ -152,6 +152,13 @@ groups:
     annotations:
       summary: The {{ $labels.certificate }} certificate on {{ $labels.node }} expires soon.
       description: Other nodes reject the node once it has expired. See docs/security.md for how it is renewed.
+  - alert: HoldfastCaExpiring
+    expr: min(holdfast_certificate_not_after_timestamp_seconds{certificate="ca"}) - time() < 90 * 86400
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The cluster's CA expires within 90 days.
+      description: It is not renewed automatically. Rotate it as docs/security.md describes, which does not pause I/O.
   - alert: HoldfastBackupOverdue
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_backup_due_timestamp_seconds > 0) < time()
     for: 10m

@@ -1,7 +1,7 @@
 //! Finds the claims of a schedule, and groups them by pod.
 
 use crate::api::{Api, Error, Result, VOLUMES, created, name, namespace, within};
-use crate::marks::temporary_claims;
+use crate::marks::{temporary_claims, will_be_handed_over};
 use crate::schedule::Schedule;
 use crate::status::Group;
 use health::kubernetes::{claims, full_name, items, text};
@@ -65,9 +65,17 @@ async fn remove_temporary(api: &Api, claims: &mut Vec<Value>) -> Result<()> {
             restoring.insert(namespace(claim).to_owned());
         }
     }
+    if restoring.is_empty() {
+        return Ok(());
+    }
+    let volumes = api.cluster.get_cluster().await?.volumes;
     for own in restoring {
         let temporary = temporary_claims(&api.kubernetes, &own).await?;
-        claims.retain(|claim| namespace(claim) != own || !temporary.contains(name(claim)));
+        claims.retain(|claim| {
+            namespace(claim) != own
+                || !temporary.contains(name(claim))
+                || !will_be_handed_over(claim, &volumes)
+        });
     }
     Ok(())
 }

@@ -5,7 +5,8 @@
 
 use crate::api::{HOLDFAST, Result, list_with};
 use crate::populate::source_of;
-use crate::temporary::{claims_in, name_for};
+use crate::temporary::{Contents, claims_in, contents, name_for};
+use client::api::Volume;
 use health::kubernetes::text;
 use kube::api::ListParams;
 use serde_json::Value;
@@ -41,6 +42,16 @@ fn names(
     claims.chain(requests).map(name_for).collect()
 }
 
+/// Whether the controller is going to hand over the volume of a `temporary` claim. It does not if a tenant
+/// has marked a claim that already had an ordinary volume.
+pub fn will_be_handed_over(temporary: &Value, volumes: &[Volume]) -> bool {
+    let provisioned = format!("pvc-{}", text(temporary, "/metadata/uid"));
+    let Some(volume) = volumes.iter().find(|volume| volume.name == provisioned) else {
+        return false;
+    };
+    contents(temporary) == Contents::Empty || volume.importing || !volume.restored_from.is_empty()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -61,5 +72,15 @@ mod tests {
         });
         let found = names("shop", &claims, &sources, &requests);
         assert_eq!(Vec::from_iter(found), ["restore-1", "restore-3"]);
+    }
+
+    #[test]
+    fn mark_does_not_count_on_an_ordinary_volume() {
+        let annotations = json!({ client::backup::RESTORE_ANNOTATION: "data" });
+        let claim = json!({ "metadata": { "uid": "1", "annotations": annotations } });
+        for importing in [false, true] {
+            let volume = Volume { name: "pvc-1".into(), importing, ..Volume::default() };
+            assert_eq!(will_be_handed_over(&claim, &[volume]), importing);
+        }
     }
 }

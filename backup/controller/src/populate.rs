@@ -10,8 +10,9 @@ use crate::mover::{MAX_PER_TENANT, Movers};
 use crate::temporary::{self, Contents, Fill, SELECTED_NODE, claims_in, has_node};
 use client::api::job_report;
 use health::kubernetes::{full_name, text};
-use health::restores::{PROGRESS_ANNOTATION, is_temporary_claim};
+use health::restores::PROGRESS_ANNOTATION;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// Begins the message of a claim that cannot get further.
 const BLOCKED: &str = "cannot restore yet: ";
@@ -49,7 +50,7 @@ async fn advance_namespace(
 ) -> Result<Vec<Error>> {
     let path = claims_in(namespace(&sources[0]));
     let claims = api.list(&path, "").await?;
-    let mut running = claims.iter().filter(|claim| is_temporary_claim(&full_name(claim))).count();
+    let mut running = count_running(&claims);
     let mut errors = Vec::new();
     for claim in &claims {
         let Some(source) = source_of(claim, sources) else { continue };
@@ -72,6 +73,18 @@ async fn advance_namespace(
         }
     }
     Ok(errors)
+}
+
+/// How many `claims` have a temporary claim, and do not fail. A tenant can fake a failure, so the Jobs have
+/// a limit of their own.
+fn count_running(claims: &[Value]) -> usize {
+    let names = BTreeSet::from_iter(claims.iter().map(name));
+    let is_running = |claim: &&Value| {
+        let shown = claim["metadata"]["annotations"][PROGRESS_ANNOTATION].as_str();
+        names.contains(temporary::name_for(claim).as_str())
+            && !shown.unwrap_or_default().starts_with(BLOCKED)
+    };
+    claims.iter().filter(is_running).count()
 }
 
 /// The one of its namespace's `sources` that fills `claim`, unless the claim is being deleted.
@@ -110,7 +123,7 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
-    /// `running` counts the temporary claims of the namespace.
+    /// `running` is the [count](count_running) of the namespace.
     async fn advance(
         &self,
         movers: &mut Movers<'_>,
@@ -242,6 +255,15 @@ mod tests {
             (json!({ "cluster": "production" }), false),
         ] {
             assert_eq!(may_start_empty(&json!({ "spec": spec }), &claim), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn failing_restore_keeps_no_other_waiting() {
+        for (shown, expected) in [("5% restored", 1), (BLOCKED, 0)] {
+            let claim = json!({ "metadata": { "uid": "1", "annotations": { PROGRESS_ANNOTATION: shown } } });
+            let temporary = json!({ "metadata": { "name": "restore-1" } });
+            assert_eq!(count_running(&[claim, temporary]), expected);
         }
     }
 }

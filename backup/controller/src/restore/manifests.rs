@@ -49,6 +49,9 @@ pub fn from_backup(request: &RestoreSpec, backup: &Value) -> Value {
     if spec["accessModes"].is_null() {
         spec["accessModes"] = json!(["ReadWriteOnce"]);
     }
+    if spec["volumeMode"].is_null() && backup["filesystem"] == "" {
+        spec["volumeMode"] = json!("Block");
+    }
     if let Some(class) = &request.storage_class_name {
         spec["storageClassName"] = json!(class);
     }
@@ -188,5 +191,11 @@ mod tests {
         let rule = json!({ "key": TOPOLOGY_ZONE, "values": ["a"] });
         let class = json!({ "allowedTopologies": [{ "matchLabelExpressions": [rule] }] });
         assert_eq!(allowed_nodes(&nodes, &class), ["n2"]);
+    }
+
+    #[test]
+    fn raw_backup_without_a_recorded_mode_gets_a_raw_claim() {
+        let claim = from_backup(&RestoreSpec::default(), &json!({ "filesystem": "" }));
+        assert_eq!(claim["spec"]["volumeMode"], "Block");
     }
 }

@@ -88,6 +88,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -102,6 +103,7 @@ metadata:
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
+mountOptions: [nodev, nosuid]
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
@@ -148,6 +150,20 @@ spec:
                 properties:
                   nfs: {type: object, required: [server, path], properties: {server: {type: string}, path: {type: string, pattern: ^/}}}
                   persistentVolumeClaim: {type: object, required: [claimName], properties: {claimName: {type: string, minLength: 1}}}
+              restoreNamespaceSelector:
+                description: The labels of the namespaces whose BackupSources may restore from it. All namespaces if empty.
+                type: object
+                properties:
+                  matchLabels: {type: object, additionalProperties: {type: string}}
+                  matchExpressions:
+                    type: array
+                    items:
+                      type: object
+                      required: [key, operator]
+                      properties:
+                        key: {type: string}
+                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                        values: {type: array, items: {type: string}}
               secretName:
                 description: A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
                 type: string
@@ -259,6 +275,7 @@ spec:
             type: object
             required: [schedule, retention]
             properties:
+              keepAfterDeletion: {type: string, pattern: "^[0-9]{1,6}[mhdw]$", description: "How long the snapshots outlive their volume, such as 7d. Forever if absent."}
               schedule: {type: string, pattern: '^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$', description: A cron line.}
               timeZone: {type: string, description: "That of the cron line, such as Europe/Berlin. UTC if absent."}
               suspend: {type: boolean}
@@ -312,8 +329,8 @@ spec:
             type: object
             required: [target]
             properties:
-              target: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
-              claim: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
+              target: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The name of a BackupTarget.}
+              claim: {type: string, maxLength: 253, pattern: "^[a-z0-9][-.a-z0-9]*$", description: The claim that was backed up. The new claim's name if absent.}
               backup: {type: string, pattern: "^[0-9a-f]{8,64}$", description: The id of a backup. The newest if absent.}
               cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
 ---
@@ -355,6 +372,7 @@ spec:
               cluster: {type: string, pattern: "^(unknown|[-0-9a-f]{8,36})$", description: "The cluster that has taken it, if several use the target."}
               into: {type: string, pattern: "^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$", description: NAMESPACE/NAME of the claim that gets the data.}
               inPlace: {type: boolean, description: "If that claim exists, replace its volume. The old one is kept under another claim."}
+              allowVolumeModeChange: {type: boolean, description: "The backup of a raw block volume may go into a claim that nodes mount."}
               storageClassName: {type: string, pattern: "^[a-z0-9][-.a-z0-9]*$", description: Of a new claim. That of the original if absent.}
           status: {type: object, x-kubernetes-preserve-unknown-fields: true}
 ---
@@ -507,6 +525,7 @@ rules:
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
+- {apiGroups: [""], resources: [namespaces], verbs: [get]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores/status], verbs: [patch]}
 - {apiGroups: [holdfast.dev], resources: [backuplistings], verbs: [list, create, patch, delete]}

@@ -8,9 +8,12 @@
 mod api;
 mod claims;
 mod decide;
+mod deleted_volumes;
 mod full_pools;
+mod labels;
 mod listing;
 mod lookup;
+mod marks;
 mod mover;
 mod populate;
 mod restore;
@@ -24,7 +27,9 @@ mod timetable;
 mod upkeep;
 mod watch;
 
-use api::{Api, Error, HOLDFAST, Result};
+pub use marks::temporary_claims;
+
+use api::{Api, Error, Result};
 use client::Client;
 use client::api::job_report::Subject;
 use client::api::{JobReport, ReportJobsRequest};
@@ -121,10 +126,8 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
         has_running_steps |= status.is_running();
         results.push(result.map(|status| status != before && !status.is_running()));
     }
-    for source in api.list(&format!("{HOLDFAST}/backupsources"), "").await? {
-        results.push(
-            populate::claims_of(api, &mut movers, &source, &mut failures).await.map(|()| false),
-        );
+    for error in populate::advance_all(api, &mut movers, &mut failures).await {
+        results.push(Err(error));
     }
     let mut requests = restore::advance_all(api, &mut movers, &mut failures).await;
     requests.extend(listing::advance_all(api, &mut movers, now).await);

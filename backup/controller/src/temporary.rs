@@ -6,6 +6,7 @@
 use crate::api::{Api, Error, Result, VOLUMES, name, within};
 use crate::lookup::Selection;
 use crate::mover::{Movers, State, Task};
+use client::api::VolumeState;
 use client::backup::RESTORE_ANNOTATION;
 use client::credentials::Subject;
 use health::kubernetes::{class_name, text};
@@ -121,12 +122,16 @@ pub async fn fill(
     bound: &Value,
 ) -> Result<Fill> {
     let id = text(bound, "/spec/csi/volumeHandle");
+    let aborted = |cause: &str| {
+        Error::Failed(format!(
+            "{cause}, perhaps for lack of space or for a drain; see `holdfast events`, and start the restore again"
+        ))
+    };
     let volume = match api.cluster.get_volume(id).await {
-        Err(error @ client::Error::Status { .. }) => {
-            return Err(Error::Failed(format!(
-                "{}, perhaps for lack of space; see `holdfast events`, and start the restore again",
-                error.message()
-            )));
+        Err(error @ client::Error::Status { .. }) => return Err(aborted(&error.message())),
+        // It is no longer importing, but must not pass for complete.
+        Ok(volume) if volume.state() == VolumeState::Deleting => {
+            return Err(aborted("the volume is being deleted"));
         }
         volume => volume?,
     };
@@ -140,11 +145,11 @@ pub async fn fill(
     let mut arguments = selection.arguments(api).await?;
     arguments.push(format!("--volume={id}"));
     let subject = id.parse().ok().map(Subject::Restorer);
-    let task = Task::new("restore", &arguments.join(" "), &target, subject);
+    let task = Task::new("restore", &arguments.join(" "), &target, subject).on_behalf_of(source);
     let task =
         task.near(volume.replicas.iter().map(|replica| &replica.node_name), volume.size_bytes);
     if matches!(movers.state(&task).await?, State::Absent) {
-        movers.start(&task, arguments).await?;
+        movers.start_within(usize::MAX, &task, arguments).await?;
     }
     // In steps of 5%, because each change is an Event.
     let percent = volume.restored_bytes * 20 / volume.size_bytes.max(1) * 5;

@@ -7,10 +7,10 @@ use health::kubernetes::DRIVER;
 use serde_json::{Value, json};
 
 /// The fields that are taken from a recorded spec. Root on any node can change the record, and the
-/// objects are created with an administrator's rights, so it must not choose a `hostPath`.
+/// objects are created with an administrator's rights, so it must not choose a `hostPath`, a Secret or
+/// a mount option.
 const RECORDED: &[&str] = &[
     "accessModes",
-    "mountOptions",
     "persistentVolumeReclaimPolicy",
     "storageClassName",
     "volumeAttributesClassName",
@@ -18,10 +18,6 @@ const RECORDED: &[&str] = &[
     "csi.fsType",
     "csi.readOnly",
     "csi.volumeAttributes",
-    "csi.controllerExpandSecretRef",
-    "csi.nodeExpandSecretRef",
-    "csi.nodePublishSecretRef",
-    "csi.nodeStageSecretRef",
 ];
 /// The controller sets this reclaim policy once the PersistentVolume is bound.
 const RECLAIM_ANNOTATION: &str = "holdfast.dev/reclaim-policy";
@@ -134,14 +130,17 @@ pub fn claim(full_name: &str, volume: &Value) -> Value {
     object("v1", "PersistentVolumeClaim", &reference(full_name), &spec)
 }
 
-/// The VolumeSnapshotContent and the VolumeSnapshot of a snapshot.
-pub fn snapshot(snapshot: &Snapshot) -> [Value; 2] {
+/// The VolumeSnapshotContent and the VolumeSnapshot of a snapshot of `volume`.
+pub fn snapshot(snapshot: &Snapshot, volume: Option<&Volume>) -> [Value; 2] {
+    // A class can name a filesystem for its raw block volumes too.
+    let is_raw = snapshot.fs_type.is_empty()
+        || volume.is_some_and(|volume| recorded(volume)["spec"]["volumeMode"] == "Block");
     let (name, owner) = (format!("holdfast-{}", snapshot.snapshot_id), reference(&snapshot.claim));
     let content = json!({
         "driver": DRIVER,
         "deletionPolicy": "Retain",
         "source": { "snapshotHandle": snapshot.snapshot_id },
-        "sourceVolumeMode": if snapshot.fs_type.is_empty() { "Block" } else { "Filesystem" },
+        "sourceVolumeMode": if is_raw { "Block" } else { "Filesystem" },
         "volumeSnapshotRef": owner,
     });
     let source = json!({ "source": { "volumeSnapshotContentName": name } });

@@ -114,6 +114,13 @@ groups:
     annotations:
       summary: Node {{ $labels.node }} is down.
       description: Check the machine, its network and its holdfast-node pod.
+  - alert: HoldfastPodsNotMoved
+    expr: max by (node) (holdfast_node_volumes_awaiting_failover) > 0
+    for: 2m
+    labels: {severity: critical}
+    annotations:
+      summary: Node {{ $labels.node }} is down, and its pods were not moved.
+      description: Run `holdfast status` to see their claims, and `holdfast why` with one of them.
   - alert: HoldfastNodeNotScraped
     expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
     for: 10m
@@ -137,7 +144,7 @@ groups:
   - alert: HoldfastCertificateExpiring
     expr: |
       min by (node, certificate) (
-        (holdfast_certificate_not_after_timestamp_seconds - time())
+        (holdfast_certificate_not_after_timestamp_seconds{certificate="node"} - time())
         / (holdfast_certificate_not_after_timestamp_seconds - holdfast_certificate_not_before_timestamp_seconds)
       ) < 0.15
     for: 10m
@@ -145,6 +152,13 @@ groups:
     annotations:
       summary: The {{ $labels.certificate }} certificate on {{ $labels.node }} expires soon.
       description: Other nodes reject the node once it has expired. See docs/security.md for how it is renewed.
+  - alert: HoldfastCaExpiring
+    expr: min(holdfast_certificate_not_after_timestamp_seconds{certificate="ca"}) - time() < 90 * 86400
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: The cluster's CA expires within 90 days.
+      description: It is not renewed automatically. Rotate it as docs/security.md describes, which does not pause I/O.
   - alert: HoldfastBackupOverdue
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_backup_due_timestamp_seconds > 0) < time()
     for: 10m

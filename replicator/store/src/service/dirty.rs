@@ -16,6 +16,8 @@ use crate::state::PoolState;
 
 /// The entries of cleared bitmaps that are freed in one step. A rebuild leaves millions.
 const FREED_PER_STEP: usize = 4096;
+/// The regions in one page of a list. The largest reply would hold up the pool for 20 ms.
+const LISTED_PER_STEP: usize = MAX_DIRTY / 8;
 
 /// The changed chunks of each region. Bit 0 is the region's first chunk.
 type Chunks = BTreeMap<u32, u64>;
@@ -97,11 +99,11 @@ impl DirtyBitmaps {
         self.cleared.push(cleared.into_iter());
     }
 
-    /// Lists the dirty regions from `first` on, as many as fit in a reply.
+    /// Lists a page of the dirty regions from `first` on.
     pub(super) fn list(&mut self, index: ReplicaIndex, first: u32) -> Reply {
         let map = self.replicas.entry(index).or_default();
         let mut all = map.regions(first);
-        let regions = all.by_ref().take(MAX_DIRTY).collect();
+        let regions = all.by_ref().take(LISTED_PER_STEP).collect();
         let (since, next) = (map.last.filter(|_| map.complete), all.next());
         Reply::Dirty { since, regions, next: next.map(|(region, _)| region) }
     }
@@ -144,7 +146,8 @@ mod tests {
 
     #[test]
     fn long_list_continues_where_the_first_page_ended() {
-        let (mut maps, index, page) = (DirtyBitmaps::default(), ReplicaIndex(0), MAX_DIRTY as u64);
+        let (mut maps, index, page) =
+            (DirtyBitmaps::default(), ReplicaIndex(0), LISTED_PER_STEP as u64);
         maps.written(index, REGION..(page + 3) * REGION);
         let (mut listed, mut pages, mut first) = (Vec::new(), 0, Some(0));
         while let Some(Reply::Dirty { regions, next, .. }) = first.map(|at| maps.list(index, at)) {

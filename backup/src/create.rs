@@ -207,14 +207,15 @@ impl Run<'_> {
             return Ok(None);
         }
         let mut loaded_folder = None;
-        let mut before = BTreeMap::new();
+        let mut before = Vec::new();
         let version = |segment: u32, blob| {
             let folder = segment / SEGMENTS;
             if loaded_folder != Some(folder) {
                 before = files.segment_files(plan.folder_before(folder))?;
                 loaded_folder = Some(folder);
             }
-            Ok(plan.version(before.get(&segment), blob))
+            let index = before.binary_search_by_key(&segment, |file| file.segment).ok();
+            Ok(plan.version(index.map(|index| &before[index]), blob))
         };
         self.repository.write_partial(self.backend, &plan.uploaded, version).map(Some)
     }

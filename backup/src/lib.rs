@@ -22,6 +22,7 @@ mod layout;
 mod lock;
 mod manifest;
 mod order;
+mod pack_list;
 mod packer;
 mod packs;
 mod plan;

@@ -4,9 +4,9 @@ use crate::backend::{Backend, Listing};
 use crate::damage;
 use crate::error::{Error, Result};
 use crate::lock::{INIT_LOCKS, Mode};
+use crate::pack_list::PackList;
 use crate::repository::Repository;
 use crate::target::TEST_OBJECTS;
-use rustic_core::repofile::IndexFile;
 use rustic_core::{FileType, Id, LimitOption, PruneOptions, RepairIndexOptions};
 
 /// What pruning has done with the data that no backup needs.
@@ -47,7 +47,7 @@ impl Repository {
         let (rustic, present) = (self.rustic(backend)?, backend.listing(FileType::Pack)?);
         let mut found = Inventory { unindexed: present.clone(), present, ..Inventory::default() };
         for (id, size) in backend.listing(FileType::Index)? {
-            let index: IndexFile = match backend.explain(rustic.get_file(&id.into())) {
+            let index: PackList = match backend.explain(rustic.get_file(&id.into())) {
                 Err(error) if error.is_damage() => {
                     found.damaged_indexes.push(id);
                     continue;
@@ -55,9 +55,9 @@ impl Repository {
                 read => read?,
             };
             found.indexes.insert(id, size);
-            found.indexed.extend(index.packs.iter().map(|pack| (*pack.id, pack.pack_size())));
+            found.indexed.extend(index.packs.iter().map(|pack| (pack.id, pack.bytes())));
             for pack in index.packs.iter().chain(&index.packs_to_delete) {
-                found.unindexed.remove(&*pack.id);
+                found.unindexed.remove(&pack.id);
             }
         }
         backend.complete(FileType::Pack, &mut found.present, found.indexed.keys().copied())?;

@@ -163,34 +163,36 @@ impl<'a> Plan<'a> {
     }
 
     /// The segments of a folder that may have data, or have a file in the parent, in ascending order.
-    pub fn steps(&self, files: &Files, folder: u32, mut parent_files: SegmentFiles) -> Vec<Step> {
+    pub fn steps(&self, files: &Files, folder: u32, parent_files: SegmentFiles) -> Vec<Step> {
         let from = self.allocated.partition_point(|segment| segment / SEGMENTS < folder);
         let to = self.allocated.partition_point(|segment| segment / SEGMENTS <= folder);
-        let allocated = &self.allocated[from..to];
-        let segments = BTreeSet::from_iter(allocated.iter().chain(parent_files.keys()).copied());
-
-        let mut steps = Vec::new();
-        for segment in segments {
-            let before = parent_files.remove(&segment);
-            let need = if u64::from(segment) * REGION >= self.manifest.size_bytes {
-                Need::Removal
-            } else if self.parent.is_none() || self.changed.contains(&segment) {
-                let is_discarded = allocated.binary_search(&segment).is_err();
-                if is_discarded && !self.is_compared(segment) {
-                    Need::Removal
-                } else {
-                    Need::Change
-                }
-            } else if before.as_ref().is_some_and(|file| !is_stored(files, file)) {
-                Need::Repair
-            } else if self.is_compared(segment) {
-                Need::Comparison
-            } else {
-                Need::Nothing
-            };
-            steps.push(Step { segment, before, need });
+        let mut allocated = self.allocated[from..to].iter().copied().peekable();
+        let mut steps = Vec::with_capacity(parent_files.len());
+        for file in parent_files {
+            while let Some(segment) = allocated.next_if(|segment| *segment < file.segment) {
+                steps.push(self.step(files, segment, None));
+            }
+            allocated.next_if_eq(&file.segment);
+            steps.push(self.step(files, file.segment, Some(file)));
         }
+        steps.extend(allocated.map(|segment| self.step(files, segment, None)));
         steps
+    }
+
+    fn step(&self, files: &Files, segment: u32, before: Option<SegmentFile>) -> Step {
+        let need = if u64::from(segment) * REGION >= self.manifest.size_bytes {
+            Need::Removal
+        } else if self.parent.is_none() || self.changed.contains(&segment) {
+            let is_discarded = self.allocated.binary_search(&segment).is_err();
+            if is_discarded && !self.is_compared(segment) { Need::Removal } else { Need::Change }
+        } else if before.as_ref().is_some_and(|file| !is_stored(files, file)) {
+            Need::Repair
+        } else if self.is_compared(segment) {
+            Need::Comparison
+        } else {
+            Need::Nothing
+        };
+        Step { segment, before, need }
     }
 
     /// The modification time of a file with the content `blob`, which was `before` in the parent.

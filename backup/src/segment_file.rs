@@ -5,15 +5,16 @@
 
 use jiff::Timestamp;
 use rustic_core::Id;
-use serde::Deserialize;
-use std::collections::BTreeMap;
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer};
 
-/// The files of a folder, by segment.
-pub type SegmentFiles = BTreeMap<u32, SegmentFile>;
+/// The files of a folder, in ascending order of their segments.
+pub type SegmentFiles = Vec<SegmentFile>;
 
 #[derive(Deserialize)]
 pub struct SegmentFile {
-    name: String,
+    #[serde(rename = "name", deserialize_with = "number")]
+    pub segment: u32,
     mtime: Option<String>,
     content: Option<Vec<Id>>,
 }
@@ -23,10 +24,14 @@ struct Tree {
     nodes: Vec<SegmentFile>,
 }
 
-/// `None` unless `tree` is that of a folder of segments.
+fn number<'de, D: Deserializer<'de>>(name: D) -> Result<u32, D::Error> {
+    <&str>::deserialize(name)?.parse().map_err(D::Error::custom)
+}
+
+/// `None` unless `tree` is that of a folder of segments. restic's format has the files in order.
 pub fn parse(tree: &[u8]) -> Option<SegmentFiles> {
     let Tree { nodes } = serde_json::from_slice(tree).ok()?;
-    nodes.into_iter().map(|file| Some((file.name.parse().ok()?, file))).collect()
+    nodes.is_sorted_by(|one, next| one.segment < next.segment).then_some(nodes)
 }
 
 impl SegmentFile {

@@ -138,7 +138,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
         .await
         .unwrap();
     let declined =
-        format!("{}; echo no | holdfast backup restore --all", other.shell_environment());
+        format!("({}; echo no | holdfast backup restore --all)", other.shell_environment());
     site.refused(&declined, "not confirmed");
     assert_eq!(client.get_cluster().await.unwrap().volumes, []);
     site.sh(&format!(

@@ -44,9 +44,14 @@ impl World {
         let snapshot = self.checks.bounds.snapshot as u64;
         let versions = self.installed_release(process);
         let node = &mut self.nodes[n];
+        let was_failure_pending = node.raft.is_failure_pending();
         let meta = match Meta::open(node.id, instance, &node.raft, ticks, snapshot, keeps, versions)
         {
             Ok(meta) => meta,
+            // The injected error has hit a write of the start itself. The daemon exits and is restarted.
+            Err(_) if was_failure_pending && !node.raft.is_failure_pending() => {
+                return self.start_later(n, 2 * SEC);
+            }
             Err(error) => {
                 let text = format!("metadata: the member of node {} cannot start: {error}", n + 1);
                 return self.violation(text);

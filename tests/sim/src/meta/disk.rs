@@ -88,6 +88,12 @@ impl RaftDisk {
         self.0.borrow_mut().fail = Some(kept);
     }
 
+    /// Whether the next log write will fail.
+    #[must_use]
+    pub fn is_failure_pending(&self) -> bool {
+        self.0.borrow().fail.is_some()
+    }
+
     /// Cancels a pending write failure.
     pub fn heal(&self) {
         self.0.borrow_mut().fail = None;

@@ -25,6 +25,8 @@ pub const KERNEL: &str = "/usr/bin/linux.uml";
 pub const POOL: &str = "/dev/ubdb";
 
 const INIT: &str = include_str!("init.sh");
+/// The source of a library without which the kernel cannot boot on some processors.
+const XSTATE: &str = include_str!("xstate.c");
 /// The machine's `umid`, which names its management directory inside the node's directory.
 const NAME: &str = "machine";
 /// Memory of a machine, in MiB.
@@ -37,10 +39,10 @@ const MEMORY_DIR: &str = "/dev/shm";
 /// Returns why this host cannot run virtual machines, or `None` if it can.
 #[must_use]
 pub fn missing() -> Option<String> {
-    [KERNEL, "/usr/sbin/insmod", MEMORY_DIR]
+    [KERNEL, "/usr/sbin/insmod", "/usr/bin/gcc", MEMORY_DIR]
         .into_iter()
         .find(|path| !Path::new(path).exists())
-        .map(|path| format!("{path} not found: install the packages user-mode-linux and kmod"))
+        .map(|path| format!("{path} not found: install the packages user-mode-linux, kmod and gcc"))
 }
 
 /// Creates a machine's two disks and its init script. Returns the path of the pool file.
@@ -58,6 +60,7 @@ pub fn create(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
         layout.dir.display()
     );
     fs::write(init_file(layout, node), INIT)?;
+    build_library(&library_file(layout, node))?;
     fs::create_dir_all(jobs(layout, node))?;
     let (pool, data) = (layout.pool_file(node), data_file(layout, node));
     for (file, bytes) in [(&pool, pool_bytes), (&data, DATA_BYTES)] {
@@ -67,6 +70,15 @@ pub fn create(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
     }
     run("mkfs.ext4", &["-q", "-F", &data.to_string_lossy()])?;
     Ok(pool)
+}
+
+fn build_library(library: &Path) -> Result<()> {
+    let source = library.with_extension("c");
+    fs::write(&source, XSTATE)?;
+    let source = source.to_string_lossy();
+    let library = library.to_string_lossy();
+    run("gcc", &["-O2", "-shared", "-fPIC", "-Wl,-z,now", "-o", &library, &source])?;
+    Ok(())
 }
 
 /// Removes what the previous kernel has left. A new kernel can reuse the name of the management
@@ -117,7 +129,8 @@ pub fn command(
         jobs(layout, node).display().to_string(),
     ];
     let arguments = boot.iter().flat_map(|args| args.split(' ')).map(OsString::from);
-    let mut all = vec![format!("TMPDIR={MEMORY_DIR}").into(), KERNEL.into()];
+    let preload = format!("LD_PRELOAD={}", library_file(layout, node).display());
+    let mut all = vec![format!("TMPDIR={MEMORY_DIR}").into(), preload.into(), KERNEL.into()];
     all.extend(arguments);
     // env(1) execs the kernel, so the pid stays the same.
     (PathBuf::from("/usr/bin/env"), all)
@@ -139,6 +152,10 @@ fn jobs(layout: &Layout, node: u64) -> PathBuf {
 
 fn boot_mark(layout: &Layout, node: u64) -> PathBuf {
     jobs(layout, node).join("booted")
+}
+
+fn library_file(layout: &Layout, node: u64) -> PathBuf {
+    layout.node_dir(node).join("xstate.so")
 }
 
 fn init_file(layout: &Layout, node: u64) -> PathBuf {

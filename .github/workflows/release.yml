@@ -40,16 +40,36 @@ jobs:
     permissions:
       contents: write
       packages: write
+      # Only this job can sign. It runs none of the code that the build has downloaded.
+      id-token: write
+      attestations: write
     env:
       GH_TOKEN: ${{ github.token }}
     steps:
       - uses: actions/download-artifact@v4
         with:
           name: dist
+      - run: sha256sum --check SHA256SUMS
+      - name: Sign the provenance of the files
+        id: files
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-checksums: SHA256SUMS
+      - run: cp "${{ steps.files.outputs.bundle-path }}" "holdfast-${GITHUB_REF_NAME#v}.sigstore.json"
       - name: Push one image for both architectures
+        id: image
         run: |
-          echo "$GH_TOKEN" | buildah login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
+          # Both buildah and the next step read Docker's credentials.
+          echo "$GH_TOKEN" | docker login --username "$GITHUB_ACTOR" --password-stdin ghcr.io
           buildah manifest create all
           for archive in *-image-*.tar; do buildah manifest add all "oci-archive:$archive"; done
-          buildah manifest push --all all "docker://${IMAGE,,}:${GITHUB_REF_NAME#v}"
+          buildah manifest push --all --digestfile digest all "docker://${IMAGE,,}:${GITHUB_REF_NAME#v}"
+          echo "name=${IMAGE,,}" >>"$GITHUB_OUTPUT"
+          echo "digest=$(cat digest)" >>"$GITHUB_OUTPUT"
+      - name: Sign the provenance of the image
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-name: ${{ steps.image.outputs.name }}
+          subject-digest: ${{ steps.image.outputs.digest }}
+          push-to-registry: true
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --notes "See CHANGELOG.md." holdfast-* SHA256SUMS

@@ -91,6 +91,9 @@ pub enum JoinCommand {
         home: CaDirectory,
         #[command(flatten)]
         subject: SubjectOptions,
+        /// The user's name, which events then show. For a node, the only name that it may have.
+        #[arg(long)]
+        name: Option<String>,
         /// Lifetime of the token.
         #[arg(long, default_value_t = 24, value_parser = value_parser!(u64).range(1..=720))]
         hours: u64,
@@ -158,9 +161,12 @@ pub async fn join(command: JoinCommand, output: Output) -> Result<()> {
                 ),
             )
         }
-        JoinCommand::Token { home, subject, hours, out } => {
-            let token = Registrar::at(&home.dir)
-                .token(subject.subject(), Duration::from_secs(hours * 3600))?;
+        JoinCommand::Token { home, subject, name, hours, out } => {
+            let token = Registrar::at(&home.dir).named_token(
+                subject.subject(),
+                name,
+                Duration::from_secs(hours * 3600),
+            )?;
             token.write(&out)?;
             (
                 token.cluster,

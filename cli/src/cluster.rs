@@ -1,8 +1,8 @@
 //! `holdfast cluster status`, `holdfast node` and `holdfast events`.
 
 use crate::ca::JoinCommand;
+use crate::connection::target::{Target, node_id};
 use crate::output::{Output, Table, rfc3339, size};
-use crate::target::{Target, node_id};
 use crate::tls::TlsStatus;
 use crate::volume;
 use anyhow::{Result, ensure};

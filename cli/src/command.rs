@@ -1,12 +1,13 @@
-//! Defines the top-level commands and decides where each one runs: in this process, or in a pod.
+//! Defines the top-level commands and runs the one that was given.
 
+use crate::connection::relay;
+use crate::connection::target::TargetOptions;
 use crate::output::Output;
-use crate::target::TargetOptions;
 use crate::{
-    adopt, bench, ca, cluster, failovers, manual, orphan, pool, preflight, remote, replica,
-    snapshot, source, space, status, support, transfer, tunnel, uninstall, volume, why,
+    adopt, bench, ca, cluster, failovers, gather, manual, orphan, pool, preflight, replica,
+    snapshot, space, status, support, transfer, uninstall, volume, why,
 };
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{CommandFactory as _, Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -31,7 +32,7 @@ struct Arguments {
     /// Print JSON instead of tables.
     #[arg(long, global = true, display_order = 100)]
     json: bool,
-    /// Exit when standard input is closed. Set when the command runs in a pod for a remote user.
+    /// Set by the `holdfast` of release 0.3.0 or older, which ran its commands in a pod.
     #[arg(long, hide = true)]
     tethered: bool,
     #[command(subcommand)]
@@ -60,9 +61,9 @@ enum Command {
     /// Show or recover the cluster, or set one up without Kubernetes.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
-    /// Add, show, drain and remove nodes.
+    /// Add, show, drain, remove and admit nodes.
     #[command(subcommand)]
-    Node(cluster::NodeCommand),
+    Node(NodeCommands),
     /// List, add, cordon, drain and remove the nodes' disks.
     #[command(subcommand)]
     Pool(pool::PoolCommand),
@@ -126,12 +127,25 @@ enum Command {
         /// Output directory, such as /usr/local/share/man/man1.
         directory: PathBuf,
     },
-    /// Print the cluster's state as JSON. Runs in a pod for `status`, `why` and `support`.
+    /// Print the cluster's state as JSON. Runs in a pod for a diagnosis without a certificate.
     #[command(hide = true)]
-    Gather { depth: source::Depth },
-    /// Connect standard input and output to the leader. Runs in a pod for export and import.
+    Gather { depth: gather::Depth },
+    /// Forward connections from standard input and output to the nodes. Runs in a pod.
     #[command(hide = true)]
-    Tunnel,
+    Relay,
+}
+
+#[derive(Subcommand)]
+enum NodeCommands {
+    #[command(flatten)]
+    Manage(cluster::NodeCommand),
+    /// Let a removed Kubernetes node join again, under a new id.
+    ///
+    /// The admission works once, and may be given before the node is back. It also ends a revocation.
+    Admit {
+        /// Name of the node in Kubernetes.
+        node: String,
+    },
 }
 
 #[derive(Subcommand)]
@@ -149,9 +163,10 @@ enum VolumeCommands {
 pub async fn run() -> Result<ExitCode> {
     let Arguments { target: options, json, tethered, command } = Arguments::parse();
     let output = Output { json };
-    if tethered {
-        remote::exit_when_stdin_closes();
-    }
+    ensure!(
+        !tethered,
+        "your `holdfast` is older than the cluster; install that of the cluster's release"
+    );
     let done = match command {
         // These commands need no replicator.
         Command::Ca(command) => ca::ca(command, output).await,
@@ -166,7 +181,7 @@ pub async fn run() -> Result<ExitCode> {
             uninstall::uninstall(&options, &arguments, output)
         }
 
-        // These need local files or Kubernetes objects, so they run here even on Kubernetes.
+        // These also use Kubernetes, or decide for themselves when to connect.
         Command::Status(arguments) => return Ok(status::status(&options, arguments, output).await),
         Command::Adopt(arguments) => adopt::adopt(&options, arguments, output).await,
         Command::Volume(VolumeCommands::Transfer(command)) => {
@@ -175,32 +190,9 @@ pub async fn run() -> Result<ExitCode> {
         Command::Backup(command) => crate::backups::run(options, command, output).await,
         Command::Why(arguments) => why::why(&options, arguments, output).await,
         Command::Support(arguments) => support::support(&options, arguments, output).await,
+        Command::Bench(arguments) => return bench::bench(&options, arguments, output).await,
 
-        // On Kubernetes, all other commands run in a pod.
-        command if let Some(kubectl) = options.kubernetes()? => {
-            return match command {
-                Command::Volume(VolumeCommands::Manage(volume::VolumeCommand::Salvage(
-                    arguments,
-                ))) => remote::run_as(&kubectl, &options, &arguments.user).await,
-                Command::Volume(VolumeCommands::Manage(volume::VolumeCommand::Revert(
-                    arguments,
-                ))) => {
-                    crate::revert::check_pods(&kubectl, &arguments).await?;
-                    remote::run(&kubectl, &options).await
-                }
-                Command::Orphan(
-                    orphan::OrphanCommand::Adopt { choice, .. }
-                    | orphan::OrphanCommand::Delete(choice),
-                ) => remote::run_as(&kubectl, &options, &choice.user).await,
-                Command::Bench(_) => remote::run_on_volume_node(&kubectl, &options).await,
-                Command::Cluster(cluster::ClusterCommand::Recover(arguments)) => {
-                    remote::run_without_leader(&kubectl, &options, &arguments.user).await
-                }
-                _ => remote::run(&kubectl, &options).await,
-            };
-        }
-        Command::Bench(arguments) => Err(bench::exec(&options, &arguments, output, tethered)),
-        Command::Gather { depth } => source::print(&options.connect().await?, depth, output).await,
+        Command::Gather { depth } => gather::print(&options.connect().await?, depth, output).await,
         Command::Cluster(cluster::ClusterCommand::Status) => {
             cluster::status(&options.connect().await?, output).await
         }
@@ -213,10 +205,20 @@ pub async fn run() -> Result<ExitCode> {
         Command::Cluster(cluster::ClusterCommand::Finalize(confirmation)) => {
             crate::upgrade::finalize(&options.connect().await?, confirmation, output).await
         }
-        Command::Node(command) => cluster::node(&options.connect().await?, command, output).await,
+        Command::Node(NodeCommands::Admit { node }) => {
+            crate::admit::admit(&options, &node, output).await
+        }
+        Command::Node(NodeCommands::Manage(command)) => {
+            cluster::node(&options.connect().await?, command, output).await
+        }
         Command::Pool(command) => pool::pool(&options.connect().await?, command, output).await,
-        Command::Tunnel => tunnel::serve(&options.connect().await?.client()).await,
+        Command::Relay => relay::run(&options.connect().await?.client()).await,
         Command::Volume(VolumeCommands::Manage(command)) => {
+            if let volume::VolumeCommand::Revert(arguments) = &command
+                && let Some(kubectl) = options.kubernetes()?
+            {
+                crate::revert::check_pods(&kubectl, arguments).await?;
+            }
             volume::volume(&options.connect().await?, command, output).await
         }
         Command::Snapshot(command) => {

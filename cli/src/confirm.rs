@@ -2,16 +2,8 @@
 
 use anyhow::{Result, ensure};
 use std::io::{self, Write as _};
-use std::sync::atomic::{AtomicBool, Ordering};
 
 const NOT_CONFIRMED: &str = "not confirmed, so nothing was changed; answer \"yes\" or pass --yes";
-
-static NO_INPUT: AtomicBool = AtomicBool::new(false);
-
-/// Records that standard input does not come from the user, so that no question waits for it.
-pub(crate) fn disable_input() {
-    NO_INPUT.store(true, Ordering::Relaxed);
-}
 
 /// Options of a command that shows what it will do and then asks once.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
@@ -36,10 +28,6 @@ impl Confirmation {
             return Ok(false);
         }
         if !self.yes {
-            ensure!(
-                !NO_INPUT.load(Ordering::Relaxed),
-                "nothing was changed: use a terminal or pass --yes"
-            );
             write!(io::stderr(), "{question} Type \"yes\" to continue: ")?;
             let mut answer = String::new();
             io::stdin().read_line(&mut answer)?;

@@ -1,7 +1,7 @@
 //! `holdfast node drain`: runs [`health::drain`] and shows its progress.
 
+use crate::connection::target::Target;
 use crate::progress::{Progress, Unit, observing};
-use crate::target::Target;
 use anyhow::Result;
 use client::api::TaskKind;
 use health::Observation;

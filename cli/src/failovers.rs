@@ -1,7 +1,7 @@
 //! `holdfast failovers`: lists failovers and the time that each step took.
 
+use crate::connection::target::Target;
 use crate::output::{Output, Table, rfc3339};
-use crate::target::Target;
 use anyhow::Result;
 use client::Client;
 use client::api::FailoverStep;

@@ -48,12 +48,6 @@ impl KeyFiles {
 pub fn read(path: &Path) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let read = if path == "-" {
-        let tethered = std::env::args_os().any(|word| word == "--tethered");
-        ensure!(
-            !tethered,
-            "standard input is not forwarded to Kubernetes; use `kubectl exec -i` as shown in \
-             docs/security.md"
-        );
         io::stdin().lock().take(MAX_KEY_BYTES).read_until(b'\n', &mut bytes)
     } else {
         File::open(path).and_then(|file| file.take(MAX_KEY_BYTES).read_to_end(&mut bytes))

@@ -8,6 +8,7 @@
 // Some helpers serve only `holdfast backup`.
 #![cfg_attr(not(feature = "backup"), allow(dead_code, unused_imports))]
 
+mod admit;
 mod adopt;
 mod archive;
 #[cfg(feature = "backup")]
@@ -20,22 +21,20 @@ mod ca;
 mod cluster;
 pub mod command;
 pub mod confirm;
+pub mod connection;
 mod drain;
 mod failovers;
+mod gather;
 mod key_files;
-mod kubectl;
 mod manual;
 mod node_job;
-mod objects;
 mod orphan;
 pub mod output;
-mod own_pods;
 mod pool;
 mod preflight;
 pub mod progress;
 mod recover;
 mod redact;
-pub mod remote;
 mod replace_disk;
 mod replica;
 mod revert;
@@ -43,15 +42,13 @@ mod salvage;
 mod scrub;
 mod settings;
 mod snapshot;
-mod source;
+mod snapshot_wait;
 mod space;
 mod status;
 mod support;
-pub mod target;
 mod tls;
 mod topology;
 mod transfer;
-mod tunnel;
 mod uninstall;
 mod upgrade;
 mod user;
@@ -61,6 +58,10 @@ mod why;
 use std::io;
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
+use types::ErrorCode;
+
+const IN_A_POD: &str = "In a node's pod, `holdfast` has only the permissions of that node. Run this \
+    command on your own machine with your kubeconfig, using the `holdfast` of the cluster's release.";
 
 /// Sets up logging (filtered by `HOLDFAST_LOG`), runs `program`, and prints its error, if any, to
 /// standard error. Returns the exit status.
@@ -76,7 +77,13 @@ pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> 
         Ok(status) => status,
         Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("holdfast: {error:#}");
+            let message = format!("{error:#}");
+            eprintln!("holdfast: {message}");
+            if ErrorCode::find(&message) == Some(ErrorCode::PermissionDenied)
+                && std::env::var_os(connection::own_pods::NODE_POD_VARIABLE).is_some()
+            {
+                eprintln!("{IN_A_POD}");
+            }
             backups::exit_status(&error)
         }
     }

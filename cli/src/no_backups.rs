@@ -1,7 +1,7 @@
 //! `holdfast backup` in a build without the feature `backup`: it says how to get the command.
 
+use crate::connection::target::TargetOptions;
 use crate::output::Output;
-use crate::target::TargetOptions;
 use anyhow::{Result, bail};
 use std::ffi::OsString;
 use std::process::ExitCode;

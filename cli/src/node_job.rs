@@ -1,8 +1,8 @@
 //! Runs one command on every node, for `preflight` and `uninstall`. Kubernetes has no such object, so
 //! the command is the init container of a DaemonSet: a pod is ready once its command has succeeded.
 
-use crate::kubectl::Kubectl;
-use crate::own_pods;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::own_pods;
 use anyhow::{Context as _, Result};
 use health::kubernetes::items;
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! `holdfast orphan`.
 
 use crate::confirm::Confirmation;
+use crate::connection::target::Target;
 use crate::output::{Output, Table, size};
-use crate::target::Target;
 use crate::user::User;
 use anyhow::{Result, bail, ensure};
 use client::Client;

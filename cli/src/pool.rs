@@ -1,8 +1,8 @@
 //! `holdfast pool`.
 
+use crate::connection::target::{Target, find_node};
 use crate::output::{Output, Table};
 use crate::replace_disk::{CONNECT_TIMEOUT, FORMAT_TIMEOUT};
-use crate::target::{Target, find_node};
 use anyhow::{Context as _, Result, bail};
 use client::Client;
 use client::api::{

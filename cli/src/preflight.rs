@@ -1,9 +1,9 @@
 //! `holdfast preflight`: runs `replicator preflight` on every node, and shows the results.
 
-use crate::kubectl::Kubectl;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::target::TargetOptions;
 use crate::node_job::{CONTAINER, InstallationOptions};
 use crate::output::{Output, Table};
-use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, bail, ensure};
 use health::kubernetes::{LABEL, text};
 use health::startup::{creation_error, refusal};

@@ -1,8 +1,8 @@
 //! `holdfast cluster recover`.
 
 use crate::confirm::Confirmation;
+use crate::connection::target::Target;
 use crate::output::{Output, Table, size};
-use crate::target::Target;
 use anyhow::{Context as _, Result, bail};
 use client::api::{ClusterView, RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFate};
 use health::OBSERVE_TIMEOUT;

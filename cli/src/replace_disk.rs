@@ -1,8 +1,8 @@
 //! `holdfast node replace-disk`.
 
 use crate::confirm::Confirmation;
+use crate::connection::target::{Target, find_node};
 use crate::output::Output;
-use crate::target::{Target, find_node};
 use anyhow::Result;
 use client::api::ReplaceDiskResponse;
 use serde_json::json;

@@ -1,8 +1,8 @@
 //! `holdfast replica`.
 
+use crate::connection::target::{Target, node_id};
 use crate::output::Output;
 use crate::progress::{Progress, Unit};
-use crate::target::{Target, node_id};
 use crate::volume::show;
 use anyhow::{Result, bail};
 use client::Client;

@@ -1,6 +1,6 @@
 //! `holdfast volume revert`.
 
-use crate::kubectl::Kubectl;
+use crate::connection::kubectl::Kubectl;
 use crate::output::Output;
 use anyhow::{Result, bail};
 use client::Client;

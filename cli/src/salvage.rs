@@ -1,8 +1,8 @@
 //! `holdfast volume salvage`.
 
 use crate::confirm::Confirmation;
+use crate::connection::target::{Target, find_node};
 use crate::output::{Output, ago, rfc3339};
-use crate::target::{Target, find_node};
 use crate::user::User;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;

@@ -1,8 +1,8 @@
 //! `holdfast volume scrub` and `holdfast volume accept-loss`.
 
+use crate::connection::target::Target;
 use crate::output::{Output, Table};
 use crate::progress::{Progress, Unit};
-use crate::target::Target;
 use anyhow::{Context as _, Result};
 use client::api::{CompareReplicasResponse, ReplicaStatus, TaskKind};
 use health::size;

@@ -1,8 +1,9 @@
 //! `holdfast snapshot`, and the creation of volumes from a snapshot or another volume.
 
+use crate::connection::target::Target;
 use crate::output::{Output, Table, ago, size};
+use crate::snapshot_wait::until_taken;
 use crate::space;
-use crate::target::Target;
 use anyhow::{Result, ensure};
 use client::Client;
 use client::api::create_volume_request::Source;
@@ -50,14 +51,12 @@ pub async fn snapshot(target: &Target, command: SnapshotCommand, output: Output)
                 ids.push(client.find_volume(text).await?.volume_id);
             }
             let [id] = &ids[..] else {
-                return show(
-                    target,
-                    &client.create_group_snapshot(&name, &ids).await?.snapshots,
-                    output,
-                )
-                .await;
+                let take = async || client.create_group_snapshot(&name, &ids).await;
+                let group = until_taken(target.timeout, take).await?;
+                return show(target, &group.snapshots, output).await;
             };
-            let taken = [client.create_snapshot(&name, id).await?];
+            let take = async || client.create_snapshot(&name, id).await;
+            let taken = [until_taken(target.timeout, take).await?];
             let space = space::measure(target).await.unwrap_or_default();
             output.show(&snapshot_json(&taken[0], &space), || table(&taken, &space))
         }

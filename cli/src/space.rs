@@ -1,7 +1,7 @@
 //! `holdfast space`: what each volume and snapshot occupies, and what clones occupy together.
 
+use crate::connection::target::Target;
 use crate::output::{Output, Table, size};
-use crate::target::Target;
 use anyhow::Result;
 use client::api::{ClusterView, Node, NodeState, Snapshot, Statistics, Volume};
 use core::cmp::Reverse;

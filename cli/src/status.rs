@@ -1,9 +1,9 @@
 //! `holdfast status`: shows on one screen whether data is safe, and if not, why and what to do.
 
 use crate::cluster::{describe, status_json};
+use crate::connection::target::TargetOptions;
+use crate::gather::{Depth, Origin, Source};
 use crate::output::{Output, Table, is_broken_pipe, size, timestamp};
-use crate::source::{Depth, Origin, Source};
-use crate::target::TargetOptions;
 use anyhow::Result;
 use client::api::{EventKind, Node, NodeState, Volume};
 use health::{Health, Observation, Progress, Verdict, assess, in_sync, label, used_percent};

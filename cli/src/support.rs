@@ -3,12 +3,12 @@
 
 use crate::archive::{Archive, KUBERNETES, STATE};
 use crate::cluster::describe;
-use crate::kubectl::Kubectl;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::target::TargetOptions;
+use crate::gather::{Depth, Gathered, Origin, Source, objects};
 use crate::output::{Output, rfc3339, size};
 use crate::progress::{Progress, Unit};
-use crate::source::{Depth, Gathered, Origin, Source};
-use crate::target::TargetOptions;
-use crate::{objects, status, volume};
+use crate::{status, volume};
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
 use health::assess;
@@ -76,7 +76,7 @@ pub async fn support(
         note(missing, "Kubernetes", source.kubernetes(None).await).unwrap_or_default();
     objects::keep_storage(&mut kubernetes);
     archive.json(KUBERNETES, &kubernetes)?;
-    if let Source::Kubectl(kubectl, _) = &source {
+    if let Source::Kubectl(kubectl, ..) = &source {
         add_pod_logs(&mut archive, kubectl, &kubernetes, missing).await?;
         versions.extend(note(missing, "version", kubectl.query(&["version"], POD_LOG.1).await));
     }

@@ -1,6 +1,6 @@
 //! Reports each node's TLS mode and certificate for `holdfast cluster status`.
 
-use crate::target::Target;
+use crate::connection::target::Target;
 use client::api::{Node, NodeState, Tls};
 use futures::future::join_all;
 use serde_json::{Value, json};

@@ -1,8 +1,8 @@
 //! `holdfast cluster version` and `holdfast cluster finalize` (docs/upgrade.md).
 
 use crate::confirm::Confirmation;
+use crate::connection::target::Target;
 use crate::output::{Output, Table};
-use crate::target::Target;
 use anyhow::Result;
 use client::api::{ClusterView, GetClusterResponse, Node};
 use serde_json::{Value, json};

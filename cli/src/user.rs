@@ -12,11 +12,6 @@ impl User {
     pub fn name(self) -> String {
         self.user.unwrap_or_else(login)
     }
-
-    /// The option that carries the login name into a pod, unless a name was given.
-    pub fn forwarded(&self) -> Option<String> {
-        self.user.is_none().then(|| format!("--user={}", login()))
-    }
 }
 
 fn login() -> String {

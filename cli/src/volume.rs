@@ -1,11 +1,12 @@
 //! `holdfast volume`.
 
+use crate::connection::target::Target;
 use crate::key_files::KeyFiles;
 use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::scrub::{self, OnLoss};
 use crate::settings;
 use crate::snapshot;
-use crate::target::Target;
+use crate::snapshot_wait::until_taken;
 use crate::topology::Topology;
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
@@ -197,6 +198,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             keys,
         } => {
             let passphrases = keys.read()?;
+            let is_clone = from_volume.is_some();
             let source = snapshot::source(&client, from_snapshot, from_volume).await?;
             let (source, source_size, source_fs_type) = source
                 .map_or((None, 0, String::new()), |found| {
@@ -218,7 +220,12 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 claim: String::new(),
                 encrypted: passphrases.is_some(),
             };
-            let mut created = client.create_volume(request).await?;
+            let create = async || client.create_volume(request.clone()).await;
+            let mut created = if is_clone {
+                until_taken(target.timeout, create).await?
+            } else {
+                create().await?
+            };
             if let Some(passphrases) = passphrases {
                 let changed = client.change_key(&created.volume_id, passphrases).await;
                 created =

@@ -1,8 +1,8 @@
 //! `holdfast why`: prints the root cause of a problem and the next step.
 
+use crate::connection::target::TargetOptions;
+use crate::gather::{Depth, Origin, Source};
 use crate::output::Output;
-use crate::source::{Depth, Origin, Source};
-use crate::target::TargetOptions;
 use anyhow::Result;
 use health::why::{Answer, Finding};
 

@@ -80,8 +80,9 @@ conditions! {
          `credentials.pem` in its data directory.";
     OnRemovedNode, Unknown, "this node was removed from the cluster",
         "The command ran on a former member, whose id the cluster no longer accepts.",
-        "Run the command on a member. To use this node again, keep its pool. On Kubernetes, delete \
-         its `holdfast-node` pod; otherwise start it with a new id and an empty data directory.";
+        "Run the command on a member. To use this node again, keep its pool. On Kubernetes, run \
+         `holdfast node admit NODE` and delete its `holdfast-node` pod; otherwise start it \
+         with a new id and an empty data directory.";
     SplitBrain, InDanger, "nodes were recovered separately",
         "`holdfast cluster recover` ran on two sides that could not see each other. Both keep their \
          data and serve their attached volumes, but nothing is attached, changed or failed over.",
@@ -224,7 +225,7 @@ conditions! {
         "Run `holdfast adopt --apply` before you start the application.";
     UnknownState, Degraded, "the state is unknown to this version of holdfast",
         "The cluster runs a newer version, which reports a state that this program cannot assess.",
-        "Use the `holdfast` of the cluster's version, for example through `kubectl holdfast`.";
+        "Use the `holdfast` of the cluster's version.";
     RebuildBlocked, Degraded, "a rebuild is held back",
         "No node that could take the replica has both enough free space and a working data path.",
         "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \

@@ -225,7 +225,7 @@ impl Observer {
     /// The node list from whichever endpoint responds first. This works without a leader.
     async fn discover(&self) -> GetClusterResponse {
         let request = |endpoint| {
-            let client = Client::of(vec![endpoint]).with_credentials(self.client.credentials());
+            let client = self.client.for_endpoint(endpoint);
             let client = client.without_redirects().with_deadline(self.timeout / 2);
             async move { client.view_cluster(ClusterView::Members).await }
         };

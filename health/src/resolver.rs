@@ -28,7 +28,7 @@ struct Candidate {
 
 /// Maps nodes to clients, and keeps their connections open.
 pub struct NodeResolver {
-    /// Supplies the credentials.
+    /// Supplies the credentials and the relay.
     origin: Client,
     candidates: Vec<Candidate>,
     /// By node id, the control address and its client.
@@ -46,7 +46,7 @@ impl NodeResolver {
     #[must_use]
     pub fn preferring_endpoints(client: &Client) -> Self {
         let candidate = |endpoint: Endpoint| Candidate {
-            client: Client::of(vec![endpoint.clone()]).with_credentials(client.credentials()),
+            client: client.for_endpoint(endpoint.clone()),
             endpoint,
             node: OnceCell::new(),
         };
@@ -114,8 +114,12 @@ impl NodeResolver {
         if !self.shares_network().await {
             return Err(Error::OtherNetwork { node: node.name.clone() });
         }
-        let client =
-            Client::new([&node.control_address])?.with_credentials(self.origin.credentials());
+        // A node's text must not name a socket on this machine.
+        let address = node.control_address.parse().map_err(|_| Error::Endpoint {
+            text: node.control_address.clone(),
+            reason: "a control address must be IP:PORT".into(),
+        })?;
+        let client = self.origin.for_endpoint(Endpoint::Tcp(address));
         self.by_address().insert(node.node, (node.control_address.clone(), client.clone()));
         Ok(client)
     }
@@ -230,6 +234,8 @@ mod tests {
         let first = serve(dir.path(), 1);
         let found = resolve(&resolver(&[&first]), &node(2, UNREACHABLE)).await;
         assert_eq!(found, format!("http://{UNREACHABLE}"));
+
+        assert!(resolver(&[&first]).resolve(&node(2, &first), LIMIT).await.is_err(), "a socket");
 
         // While an endpoint is silent it might be the node's, so the address must answer first.
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

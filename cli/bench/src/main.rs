@@ -7,43 +7,43 @@
 
 mod load;
 mod report;
-mod scratch;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use cli::bench::BenchArguments;
+use cli::bench::{Measurement, scratch};
+use cli::connection::target::{Target, TargetOptions, find_node};
 use cli::output::Output;
-use cli::progress::{Progress, Unit};
-use cli::target::{Target, TargetOptions, find_node};
+use cli::progress::{INTERRUPTED, Progress, Unit};
 use client::Client;
-use client::api::{CreateVolumeRequest, IoStatistics, OperationStatistics, Volume};
+use client::api::{IoStatistics, OperationStatistics, Volume};
 use hostio::pool::PoolFile;
 use load::{Disk, Kind, WORKLOADS, Workload};
 use report::Row;
-use scratch::Scratch;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
+use uuid::Uuid;
 
-/// Measure the speed of a volume. Usually started by `holdfast bench`.
+/// Measure the scratch volumes of `holdfast bench`, which starts this program.
 #[derive(Parser)]
 #[command(name = "holdfast-bench", version)]
 struct Arguments {
     #[command(flatten)]
-    bench: BenchArguments,
+    measurement: Measurement,
     #[command(flatten)]
     target: TargetOptions,
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Exit when standard input is closed.
-    #[arg(long, hide = true)]
-    tethered: bool,
-    /// Run as the cleanup process for the node with this id.
-    #[arg(long, hide = true)]
-    sweep: Option<u64>,
+    /// The id of the run, from which the names of its scratch volumes follow.
+    #[arg(long)]
+    run: Uuid,
+    /// The id of this machine's node.
+    #[arg(long)]
+    node: u64,
 }
 
 #[tokio::main]
@@ -52,17 +52,12 @@ async fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments) -> Result<ExitCode> {
-    if arguments.tethered {
-        cli::remote::exit_when_stdin_closes();
-    }
-    let target = arguments.target.connect().await?;
-    match arguments.sweep {
-        Some(node) => {
-            let names = scratch::names()?;
-            scratch::sweep(&target.client(), &target.node(node).await?, &names).await?;
-        }
-        None => bench(&target, arguments.bench, Output { json: arguments.json }).await?,
-    }
+    // Standard input is closed when `holdfast bench` ends.
+    std::thread::spawn(|| {
+        let _ = io::copy(&mut io::stdin(), &mut io::sink());
+        std::process::exit(INTERRUPTED);
+    });
+    bench(&arguments.target.connect().await?, &arguments).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -71,66 +66,55 @@ async fn run(arguments: Arguments) -> Result<ExitCode> {
 /// # Errors
 /// If a request fails, this machine is not the volume's node, I/O fails, or a read returns wrong
 /// data.
-async fn bench(target: &Target, arguments: BenchArguments, output: Output) -> Result<()> {
+async fn bench(target: &Target, arguments: &Arguments) -> Result<()> {
+    let output = Output { json: arguments.json };
     let cluster = target.client();
-    let volume = cluster.find_volume(&arguments.volume).await?;
-    let mut replicas: Vec<u64> = volume
-        .replicas
-        .iter()
-        .filter(|replica| replica.in_sync)
-        .map(|replica| replica.node)
-        .collect();
-    ensure!(!replicas.is_empty(), "no replica is in sync; run `holdfast why {}`", arguments.volume);
-    let usual = if volume.attached_node == 0 { replicas[0] } else { volume.attached_node };
-    let node = target.node(usual).await?;
+    let node = target.node(arguments.node).await?;
     let here = node.get_node().await?;
-    if arguments.which_node {
-        return output.line(&here.name);
-    }
+    // A device path from another machine would refer to an unrelated device here.
+    ensure!(
+        here.boot_id == hostio::clock::boot_id()?.to_string(),
+        "node {} is another machine; run the benchmark there, or through a kubeconfig",
+        here.name
+    );
+    let volume = cluster.get_volume_by_name(&scratch::twin_name(arguments.run)).await?;
+    let mut replicas: Vec<u64> = volume.replicas.iter().map(|replica| replica.node).collect();
     replicas.sort_by_key(|replica| *replica != here.node);
-    let like = |replicas: &[u64]| CreateVolumeRequest {
-        size_bytes: arguments.size,
-        repl: replicas.len() as u32,
-        priority_io: volume.priority_io.clone(),
-        preferred_nodes: replicas.into(),
-        ..CreateVolumeRequest::default()
-    };
     let mut replicators = Vec::new();
     let timeout = target.timeout_or(client::DEFAULT_DEADLINE);
     for id in replicas.iter().chain([&here.node]).collect::<BTreeSet<_>>() {
         replicators
             .push(target.reach(&find_node(&cluster, &id.to_string()).await?, timeout).await?);
     }
-    let mut scratch = Scratch::new(&cluster, &node, here.node).await?;
     let progress = Progress::begin(
         &format!("bench on {}", here.name),
         Unit::Steps,
         "the scratch volumes are being deleted",
     );
-    let measured = async {
-        let mut filled = async |replicas: &[u64]| {
-            let (created, fd) = scratch.open(like(replicas)).await?;
-            anyhow::Ok((Disk::fill(fd, created.size_bytes)?, created))
-        };
-        let (twin, Volume { size_bytes: size, .. }) = filled(&replicas).await?;
-        let local =
-            if replicas[0] == here.node { Some(filled(&replicas[..1]).await?) } else { None };
-        let file = arguments.disk.as_deref().map(|dir| file_in(dir, size)).transpose()?;
-        let time = Duration::from_millis(arguments.milliseconds);
-        Harness { twin, local, file, node: &node, replicators, time }
-            .rounds(arguments.rounds, &progress)
-            .await
+    let twin = attach_and_fill(&node, &volume).await?;
+    let mut local = None;
+    if replicas.contains(&here.node) {
+        let volume = cluster.get_volume_by_name(&scratch::local_name(arguments.run)).await?;
+        local = Some((attach_and_fill(&node, &volume).await?, volume));
     }
-    .await;
-    let removed = progress.conclude(|| scratch.remove());
-    let rows = measured?;
+    let Measurement { rounds, milliseconds, disk } = &arguments.measurement;
+    let file = disk.as_deref().map(|dir| file_in(dir, volume.size_bytes)).transpose()?;
+    let time = Duration::from_millis(*milliseconds);
+    let harness = Harness { twin, local, file, node: &node, replicators, time };
+    let rows = harness.rounds(*rounds, &progress).await?;
+    drop(progress);
     let summary = report::summary(&rows[0], replicas != [here.node]);
     let json = json!({ "node": here.name, "replicas": replicas, "rows": report::json(&rows), "summary": summary });
     output.show(&json, || report::table(&rows))?;
     if !output.json {
         output.line(&format!("\n{summary}"))?;
     }
-    removed
+    Ok(())
+}
+
+async fn attach_and_fill(node: &Client, volume: &Volume) -> Result<Disk> {
+    let device = node.attach_volume(&volume.volume_id, "").await?.device;
+    Disk::fill(PoolFile::open(device.as_ref())?.fd(), volume.size_bytes)
 }
 
 /// Creates and fills a scratch file. It is unlinked first, so that it disappears when the process

@@ -1,6 +1,6 @@
 //! Builds the Kubernetes objects for a volume or snapshot.
 
-use crate::objects::select;
+use crate::gather::objects::select;
 use client::api::{Segment, Snapshot, Volume};
 use health::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
 use health::kubernetes::DRIVER;

@@ -2,10 +2,10 @@
 
 use super::in_cluster;
 use super::repository::{RepositoryOptions, check_version, invalid, to_json, wait, warn_about};
+use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
-use crate::target::TargetOptions;
-use crate::tunnel;
+use crate::snapshot_wait::until_taken;
 use anyhow::{Context as _, Result};
 use backup::{Created, Repository, SnapshotSource, Source};
 use client::api::Volume;
@@ -72,7 +72,7 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
         "{MANUAL}{}",
         &digest(common.repository.target()?.location().as_bytes())[..8]
     ));
-    let (client, _tunnel) = wait(tunnel::connect(options))?;
+    let client = wait(options.connect_for_images())?;
     check_version(&client)?;
     let volumes =
         volumes.iter().map(|name| wait(client.find_volume(name))).collect::<Result<Vec<_>, _>>()?;
@@ -84,7 +84,8 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
 
     let ids = Vec::from_iter(volumes.into_iter().map(|it| it.volume_id));
     let name = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.6f").to_string();
-    let group = wait(series.take(&client, &name, &ids))?;
+    let take = async || series.take(&client, &name, &ids).await;
+    let group = wait(until_taken(options.timeout.map(std::time::Duration::from_secs), take))?;
     wait(series.delete_leftovers(&client, &group))?;
     let sources = group
         .snapshots
@@ -118,7 +119,7 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
 pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Output) -> Result<()> {
     let UploadArguments { snapshots, common, schedule, labels } = arguments;
     let labels = serde_json::from_str(labels).context("--labels")?;
-    let (client, _tunnel) = wait(tunnel::connect(options))?;
+    let client = wait(options.connect_for_images())?;
     let sources = snapshots
         .iter()
         .map(|id| SnapshotSource::open(&client, id, schedule, &labels))

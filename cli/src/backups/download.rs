@@ -3,8 +3,8 @@
 use super::choice::{ChoiceOptions, Chooser};
 use super::repository::{RepositoryOptions, invalid, not_found, to_json, wait};
 use super::restore::{progress, to_continue, warn_about_missing};
+use crate::connection::target::TargetOptions;
 use crate::output::Output;
-use crate::target::TargetOptions;
 use crate::volume;
 use anyhow::Result;
 use backup::{Backup, Error, Manifest, OnDamage, Repository};

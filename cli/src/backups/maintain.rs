@@ -3,9 +3,9 @@
 use super::in_cluster;
 use super::repository::{RepositoryOptions, is_called, not_found, show, to_json, warn_about};
 use crate::confirm::Confirmation;
+use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
-use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Depth, Problem, Pruned, Repository};
 use client::backup::{Retention, parse_age};

@@ -10,8 +10,8 @@ mod repository;
 mod restore;
 mod serve;
 
+use crate::connection::target::TargetOptions;
 use crate::output::Output;
-use crate::target::TargetOptions;
 use anyhow::Result;
 use std::process::ExitCode;
 

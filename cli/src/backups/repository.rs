@@ -1,8 +1,8 @@
 //! The options that select a repository, and what the backup commands share.
 
 use super::in_cluster::ClusterTarget;
+use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, ago, rfc3339, size};
-use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
 use client::Client;

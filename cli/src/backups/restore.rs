@@ -4,10 +4,10 @@ use super::choice::{ChoiceOptions, Chooser};
 use super::in_cluster::{self, Claims, Request};
 use super::repository::{RepositoryOptions, check_version, invalid, show, wait};
 use crate::confirm::Confirmation;
+use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, rfc3339, size};
 use crate::progress::{Progress, Unit};
-use crate::target::TargetOptions;
-use crate::{adopt, tunnel, volume};
+use crate::{adopt, volume};
 use anyhow::{Context as _, Result, bail, ensure};
 use backup::{Backup, Manifest, OnDamage, Repository, Restored, taken_with_restored};
 use client::Client;
@@ -141,7 +141,7 @@ pub fn restore(
     if arguments.dry_run {
         return dry_run(options, arguments, all, output);
     }
-    let (client, _tunnel) = wait(tunnel::connect(options))?;
+    let client = wait(options.connect_for_images())?;
     check_version(&client)?;
     let own_cluster = claim_own_backups(&client, &mut all)?;
     let chosen = arguments.select(&all, &own_cluster)?;
@@ -224,8 +224,8 @@ fn dry_run(
     let has_several =
         all.windows(2).any(|pair| pair[0].manifest.cluster != pair[1].manifest.cluster);
     if has_several && arguments.choice.cluster.is_none() {
-        let connected = wait(tunnel::connect(options));
-        match connected.and_then(|(client, _tunnel)| claim_own_backups(&client, &mut all)) {
+        let connected = wait(options.connect_for_images());
+        match connected.and_then(|client| claim_own_backups(&client, &mut all)) {
             Ok(id) => own_cluster = id,
             Err(error) => {
                 eprintln!("No cluster answers ({error}), so this is the choice of a new one.")

@@ -5,9 +5,8 @@ mod import;
 mod reader;
 mod writer;
 
+use crate::connection::target::TargetOptions;
 use crate::output::Output;
-use crate::target::TargetOptions;
-use crate::tunnel;
 use anyhow::{Result, anyhow};
 use client::transfer::Status;
 
@@ -26,7 +25,7 @@ pub enum TransferCommand {
 }
 
 pub async fn run(options: &TargetOptions, command: TransferCommand, output: Output) -> Result<()> {
-    let (client, _tunnel) = tunnel::connect(options).await?;
+    let client = options.connect_for_images().await?;
     // Find the leader first: the client for images is slow to notice a hung endpoint.
     client.list_volumes(1, "").await?;
     let client = client.for_images();

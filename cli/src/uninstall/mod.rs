@@ -13,11 +13,11 @@
 
 mod inventory;
 
-use crate::kubectl::Kubectl;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::target::TargetOptions;
 use crate::node_job::{CONTAINER, Installation, InstallationOptions};
 use crate::output::Output;
 use crate::progress::{Progress, Unit};
-use crate::target::TargetOptions;
 use anyhow::{Context as _, Result, bail, ensure};
 use health::kubernetes::LABEL;
 use inventory::{Claim, Content, Volume};
@@ -32,7 +32,8 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kinds of cluster-scoped objects that every installation has.
 const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterrolebindings,clusterroles,\
-     mutatingwebhookconfigurations,customresourcedefinitions";
+     mutatingwebhookconfigurations,validatingadmissionpolicybindings,validatingadmissionpolicies,\
+     customresourcedefinitions";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
 /// them.
 const OPTIONAL_KINDS: [&str; 4] = [
@@ -103,10 +104,10 @@ pub fn uninstall(
     }
     cluster.detached(&installation)?;
     step(2, "stopping the controllers");
-    cluster.delete(&["deployment", "holdfast-controller"])?;
+    cluster.delete(&["deployment", "holdfast-controller", "holdfast-web", "holdfast-ca"])?;
     // The guard pods and their budgets are deleted with their owner.
     cluster.delete(&["podtemplate", "holdfast-guard"])?;
-    cluster.wait_for_pods("app.kubernetes.io/component in (controller,guard)")?;
+    cluster.wait_for_pods("app.kubernetes.io/component in (controller,web,ca,guard)")?;
     cluster.release_volumes()?;
     step(3, "stopping the node daemons");
     cluster.delete(&["daemonset", "holdfast-node", "holdfast-devices"])?;
@@ -448,12 +449,12 @@ impl Cluster<'_> {
         } else if ours {
             return self.kubectl.run(&["delete", "namespace", self.namespace]).map(drop);
         }
-        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs";
+        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs,networkpolicies";
         self.delete(&[kinds, "-l", LABEL])?;
         for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
             self.delete(&[kind, "-l", LABEL])?;
         }
         self.delete(&["secret", "holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"])?;
-        self.delete(&["configmap", "holdfast-registry"])
+        self.delete(&["configmap", "holdfast-registry", "holdfast-admissions"])
     }
 }

@@ -12,7 +12,7 @@ use crate::postgres::Postgres;
 use crate::process::{EXIT_TIMEOUT, ProcessId, wait_until};
 use crate::witness::WitnessLog;
 use anyhow::{Context as _, Result, ensure};
-use client::Client;
+use client::api::CompareReplicasResponse;
 use nix::sys::signal::Signal;
 use std::path::Path;
 use std::time::Duration;
@@ -119,7 +119,12 @@ impl Demo {
         postgres.verify_checksums().await.context("verifying page checksums")?;
         progress.check(true, "pg_checksums found no bad page");
         let client = self.lab.local_client(self.second)?.with_deadline(STEP_TIMEOUT);
-        compare_replicas(&client, &self.volume.volume_id, report, progress).await
+        record_comparison(
+            &client.compare_replicas(&self.volume.volume_id).await?,
+            report,
+            progress,
+        );
+        Ok(())
     }
 }
 
@@ -222,17 +227,12 @@ pub(crate) fn read_witnesses(
     Ok(())
 }
 
-/// Compares all in-sync replicas of an idle volume.
-///
-/// # Errors
-/// If the call fails. A difference between the replicas is a failed check, not an error.
-pub(crate) async fn compare_replicas(
-    client: &Client,
-    volume_id: &str,
+/// Adds the result of a scrub to the report.
+pub(crate) fn record_comparison(
+    compared: &CompareReplicasResponse,
     report: &mut Report,
     progress: &Progress,
-) -> Result<()> {
-    let compared = client.compare_replicas(volume_id).await?;
+) {
     report.compared_bytes = compared.compared_bytes;
     report.replicas_identical = compared.different_blocks == 0 && compared.replicas == 2;
     progress.check(
@@ -244,7 +244,6 @@ pub(crate) async fn compare_replicas(
             compared.different_blocks
         ),
     );
-    Ok(())
 }
 
 /// Completes the report with the failover's phases, the throughput and the failed checks. `times`

@@ -10,7 +10,7 @@ use super::cluster::{KUBECTL_TIMEOUT, number};
 use super::objects::SYSTEM;
 use crate::clock::{self, seconds_between};
 use crate::daemons::{HOLDFAST_LAB, spawn};
-use crate::demo::checks::{check_cut_node, compare_replicas, count, read_witnesses, stop_ledger};
+use crate::demo::checks::{check_cut_node, count, read_witnesses, record_comparison, stop_ledger};
 use crate::demo::events::Watcher;
 use crate::demo::failover::{STALE_POD_LIFETIME, record_resync, wait_for_sync};
 use crate::demo::load::Load;
@@ -25,7 +25,7 @@ use crate::process::{EXIT_TIMEOUT, ProcessId, kill_all, wait_until};
 use crate::{postgres, witness};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
-use client::api::EventKind;
+use client::api::{CompareReplicasResponse, EventKind};
 use serde_json::{Value, json};
 use std::ffi::OsString;
 use std::fs;
@@ -185,7 +185,7 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     let output = cluster.kubectl(&check)?;
     ensure!(output.trim().is_empty(), "pg_amcheck found: {output}");
     progress.check(true, "pg_amcheck found no corruption");
-    demo.compare_at_rest(&mut report, &progress).await?;
+    demo.compare_at_rest(&mut report, &progress)?;
 
     progress.step("Results");
     demo::write_report(&demo.dir, out, &timeline, healed, &mut report, &progress)?;
@@ -193,6 +193,13 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
 }
 
 impl Cluster {
+    /// Runs `kubectl holdfast --json`, as an administrator.
+    fn holdfast(&self, arguments: &[&str]) -> Result<Value> {
+        let path = format!("PATH={}:{}", self.layout.dir.display(), std::env::var("PATH")?);
+        let command = [&[&path, "kubectl", "holdfast", "--json"], arguments].concat();
+        Ok(serde_json::from_str(&crate::exec::run("env", &command)?)?)
+    }
+
     /// Returns a client for the replicator on `node`. It uses the node's Unix socket, which works
     /// even while the node is cut off. The other nodes follow as endpoints, because one may be the
     /// leader.
@@ -402,7 +409,7 @@ impl<'a> Demo<'a> {
     }
 
     /// Stops the server, verifies its page checksums, compares both replicas, and restarts it.
-    async fn compare_at_rest(&self, report: &mut Report, progress: &Progress) -> Result<()> {
+    fn compare_at_rest(&self, report: &mut Report, progress: &Progress) -> Result<()> {
         let set = self.cluster.json(&["get", "statefulset", "pg"])?;
         let scale = |count| {
             let count = format!("--replicas={count}");
@@ -417,10 +424,17 @@ impl<'a> Demo<'a> {
             return Err(error.context(format!("verifying page checksums: {output}")));
         }
         progress.check(true, "pg_checksums found no bad page");
-        let pod = self.cluster.json(&["get", "pod", CHECKER])?;
-        let node = pod["spec"]["nodeName"].as_str().context("a pod without a node")?;
-        let client = self.cluster.replicator(number(node)?)?.with_deadline(STEP_TIMEOUT);
-        compare_replicas(&client, &self.volume.1, report, progress).await?;
+        let scrubbed = self.cluster.holdfast(&["volume", "scrub", &self.volume.1])?;
+        let count = |field: &str| {
+            scrubbed[field].as_u64().with_context(|| format!("no {field} in {scrubbed}"))
+        };
+        let compared = CompareReplicasResponse {
+            compared_bytes: count("compared_bytes")?,
+            different_blocks: count("different_blocks")?,
+            replicas: count("replicas")?.try_into()?,
+            ..CompareReplicasResponse::default()
+        };
+        record_comparison(&compared, report, progress);
         self.cluster.kubectl(&["delete", "pod", CHECKER, "--grace-period=1"])?;
         scale(1)
     }

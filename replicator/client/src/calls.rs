@@ -377,7 +377,7 @@ impl Client {
     ) -> Result<Volume, Error> {
         let request =
             ChangeKeyRequest { volume_id: volume_id.to_owned(), passphrases: Some(passphrases) };
-        call!(self, "ChangeKey", Local, ATTACH_DEADLINE, control.change_key, request)
+        call!(self, "ChangeKey", Leader, ATTACH_DEADLINE, control.change_key, request)
     }
 
     /// Like [`Self::attach_volume`], but waits up to `max_wait` (whole seconds) for another node to
@@ -542,7 +542,12 @@ impl Client {
         request: RecoverClusterRequest,
     ) -> Result<RecoveryPlan, Error> {
         let recovery = |channel| RecoveryClient::new(channel).max_decoding_message_size(MAX_STATE);
-        call!(self, "RecoverCluster", Any, Duration::ZERO, recovery.recover_cluster, request)
+        if request.keep.is_empty() {
+            call!(self, "RecoverCluster", Any, Duration::ZERO, recovery.recover_cluster, request)
+        } else {
+            // The other nodes redirect to the one that is kept, as they would to a leader.
+            call!(self, "RecoverCluster", Leader, Duration::ZERO, recovery.recover_cluster, request)
+        }
     }
 }
 

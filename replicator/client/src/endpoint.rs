@@ -1,6 +1,7 @@
 //! Parses replicator endpoints and connects to them.
 
 use crate::Error;
+use crate::relay::Relay;
 use core::fmt;
 use core::str::FromStr;
 use core::time::Duration;
@@ -8,6 +9,7 @@ use credentials::Credentials;
 use hyper_util::rt::TokioIo;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
+use std::sync::Arc;
 use tokio::net::UnixStream;
 use tonic::transport::{Channel, Endpoint as Transport, Uri};
 
@@ -37,7 +39,7 @@ impl Endpoint {
     /// `credentials`, TCP connections use TLS and accept only nodes of that cluster.
     #[must_use]
     pub fn channel(&self, credentials: Option<&Credentials>) -> Channel {
-        self.channel_with(credentials, KEEPALIVE_TIMEOUT)
+        self.channel_with(credentials, None, KEEPALIVE_TIMEOUT)
     }
 
     /// Whether the addresses that this replicator names are meant for the caller's network too.
@@ -61,6 +63,7 @@ impl Endpoint {
     pub(crate) fn channel_with(
         &self,
         credentials: Option<&Credentials>,
+        relay: Option<Arc<dyn Relay>>,
         silence: Duration,
     ) -> Channel {
         let configure = |transport: Transport| {
@@ -72,6 +75,17 @@ impl Endpoint {
                 .max_frame_size(crate::image::FRAME_BYTES)
         };
         match self {
+            Self::Tcp(address) if let Some(relay) = relay => {
+                let address = *address;
+                let connector = tower::service_fn(move |_: Uri| {
+                    let connecting = Arc::clone(&relay).connect(address);
+                    async move { connecting.await.map(TokioIo::new) }
+                });
+                // The handshake crosses the same slow link as a ping.
+                configure(Transport::from_static("http://localhost"))
+                    .connect_timeout(CONNECT_TIMEOUT + silence)
+                    .connect_with_connector_lazy(connector)
+            }
             Self::Tcp(address) => {
                 let (address, credentials) = (*address, credentials.cloned());
                 let connector = tower::service_fn(move |_: Uri| {
@@ -86,9 +100,15 @@ impl Endpoint {
             }
             Self::Unix(path) => {
                 let path = path.clone();
+                let credentials = credentials.cloned();
                 let connector = tower::service_fn(move |_: Uri| {
                     let path = path.clone();
-                    async move { UnixStream::connect(path).await.map(TokioIo::new) }
+                    let credentials = credentials.clone();
+                    async move {
+                        credentials::connect_unix(credentials.as_ref(), &path)
+                            .await
+                            .map(TokioIo::new)
+                    }
                 });
                 // The URI only supplies the HTTP/2 `:authority` header; the connector ignores it.
                 configure(Transport::from_static("http://localhost"))

@@ -12,7 +12,9 @@ mod deadline;
 mod endpoint;
 mod error;
 pub mod image;
+pub mod mandate;
 pub mod record;
+mod relay;
 mod route;
 mod statistics;
 #[cfg(test)]
@@ -26,6 +28,7 @@ pub use endpoint::{
 };
 pub use error::Error;
 pub use proto::control as api;
+pub use relay::{Connecting, Connection, Relay};
 
 use core::time::Duration;
 use credentials::Credentials;
@@ -118,8 +121,11 @@ pub struct Client {
     generation: Option<u64>,
     /// The value of [`SENDER`].
     sender: Option<MetadataValue<Ascii>>,
+    /// The value of [`mandate::KEY`].
+    mandate: Option<MetadataValue<Ascii>>,
     /// The name of the node that the caller runs on, if it is known.
     host: Option<String>,
+    relay: Option<Arc<dyn Relay>>,
 }
 
 impl Client {
@@ -157,11 +163,26 @@ impl Client {
             cluster: None,
             generation: None,
             sender: None,
+            mandate: None,
             host: None,
+            relay: None,
         }
     }
 
-    /// Makes this client and its clones use TLS with `credentials` over TCP, and accept only nodes
+    /// Like [`Client::of`], but `relay` opens all connections to TCP addresses.
+    #[must_use]
+    pub fn through(relay: Arc<dyn Relay>, endpoints: Vec<Endpoint>) -> Self {
+        Self { relay: Some(relay), ..Self::of(endpoints) }
+    }
+
+    /// A new client of `endpoint` alone, with the credentials and the relay of this one.
+    #[must_use]
+    pub fn for_endpoint(&self, endpoint: Endpoint) -> Self {
+        let client = Self { relay: self.relay.clone(), ..Self::of(vec![endpoint]) };
+        client.with_credentials(self.credentials())
+    }
+
+    /// Makes this client and its clones use TLS with `credentials`, and accept only nodes
     /// of that cluster. With `None` they use plain text.
     #[must_use]
     pub fn with_credentials(self, credentials: Option<Credentials>) -> Self {
@@ -252,6 +273,19 @@ impl Client {
         Self { sender: format!("{}@{address}", node.0).parse().ok(), ..self.clone() }
     }
 
+    /// Returns a clone that sends `mandate`, if there is one, with each call.
+    #[must_use]
+    pub fn with_mandate(&self, mandate: Option<MetadataValue<Ascii>>) -> Self {
+        Self { mandate, ..self.clone() }
+    }
+
+    /// Returns a clone whose calls carry a [`mandate`] for `statement`, if the client has credentials.
+    fn mandating(&self, statement: &str) -> Self {
+        let identity = self.credentials().and_then(|own| own.current());
+        let signed = identity.and_then(|own| credentials::mandate::sign(&own, statement));
+        self.with_mandate(signed.and_then(|text| text.parse().ok()))
+    }
+
     /// `left` is how long the caller will wait for the response.
     fn request<T>(&self, message: T, left: Duration) -> Request<T> {
         let mut request = Request::new(message);
@@ -261,6 +295,9 @@ impl Client {
         }
         if let Some(sender) = &self.sender {
             request.metadata_mut().insert(SENDER, sender.clone());
+        }
+        if let Some(signed) = &self.mandate {
+            request.metadata_mut().insert(mandate::KEY, signed.clone());
         }
         if let Some(generation) = self.generation {
             request.metadata_mut().insert(GENERATION, generation.into());
@@ -297,7 +334,8 @@ impl Client {
             return channel.clone();
         }
         let silence = if shared.bulk { endpoint::BULK_TIMEOUT } else { KEEPALIVE_TIMEOUT };
-        let channel = endpoint.channel_with(shared.credentials.as_ref(), silence);
+        let channel =
+            endpoint.channel_with(shared.credentials.as_ref(), self.relay.clone(), silence);
         shared.channels.insert(endpoint.clone(), channel.clone());
         channel
     }
@@ -335,13 +373,20 @@ impl Client {
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status))
-                    if matches!(endpoint, Endpoint::Tcp(_)) && self.credentials().is_none() =>
+                    if matches!(endpoint, Endpoint::Tcp(_))
+                        && self.credentials().is_none()
+                        && self.relay.is_none() =>
                 {
                     error::suggest_credentials(status)
                 }
                 Ok(Err(status)) => status,
             };
             let backoff = match (scope, classify(&status)) {
+                // The connection has outlived its certificate, so the call was not carried out.
+                _ if status.code() == Code::Unauthenticated && self.can_authenticate_again() => {
+                    self.forget(&endpoint, true);
+                    route.unavailable()
+                }
                 (Scope::Leader, Verdict::Redirect(leader)) if self.follow => {
                     if endpoint.shares_network().await {
                         route.redirected(leader)
@@ -352,9 +397,9 @@ impl Client {
                     }
                 }
                 (Scope::Leader, Verdict::Redirect(_)) => {
-                    // Images may pass through a relay, which leads each new connection to the leader.
-                    let may_be_relayed = self.shared().bulk;
-                    self.forget(&endpoint, may_be_relayed);
+                    // The tunnel of release 0.3.0 leads each new connection to the leader.
+                    let may_be_tunnel = self.relay.is_some() && self.shared().bulk;
+                    self.forget(&endpoint, may_be_tunnel);
                     route.unavailable()
                 }
                 (Scope::Leader | Scope::Local | Scope::Any, Verdict::Retry) => {
@@ -373,6 +418,13 @@ impl Client {
             }
             sleep_until(Instant::now() + backoff).await;
         }
+    }
+
+    /// A relay renews an expired certificate when it is asked for a connection.
+    fn can_authenticate_again(&self) -> bool {
+        let identity = self.credentials().and_then(|credentials| credentials.current());
+        self.relay.is_some()
+            || identity.is_some_and(|own| own.validity().contains(&std::time::SystemTime::now()))
     }
 
     /// Forgets `endpoint` as the leader. With `reconnect`, later calls get a new connection to it.
@@ -413,7 +465,10 @@ fn classify(status: &Status) -> Verdict {
     }
     let address = status.metadata().get(LEADER_ADDRESS).and_then(|value| value.to_str().ok());
     match (status.code(), address.map(str::parse)) {
-        (Code::FailedPrecondition, Some(Ok(leader))) => Verdict::Redirect(leader),
+        // A node must not send the caller to a socket on the caller's own machine.
+        (Code::FailedPrecondition, Some(Ok(leader @ Endpoint::Tcp(_)))) => {
+            Verdict::Redirect(leader)
+        }
         _ => Verdict::Final,
     }
 }

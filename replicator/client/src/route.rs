@@ -27,7 +27,11 @@ pub(crate) fn replica_endpoints(volume: &Volume, host: Option<&str>) -> Vec<Endp
     let mut replicas = Vec::from_iter(&volume.replicas);
     replicas.retain(|replica| replica.status() == ReplicaStatus::InSync);
     replicas.sort_by_key(|replica| Some(replica.node_name.as_str()) != host);
-    replicas.iter().filter_map(|replica| replica.control_address.parse().ok()).collect()
+    replicas
+        .iter()
+        .filter_map(|replica| replica.control_address.parse().ok())
+        .map(Endpoint::Tcp)
+        .collect()
 }
 
 /// The attempts of one call.

@@ -195,7 +195,23 @@ impl Fixture {
         Some(String::from_utf8_lossy(&output.ok()?.stdout).into_owned())
     }
 
-    /// Runs `holdfast --json` against the replicator on `node`, and returns its output.
+    /// Runs `kubectl holdfast --json` as the kubeconfig's user, and returns its output. The plugin is
+    /// next to kubectl, or on the PATH.
+    ///
+    /// # Errors
+    /// If it fails.
+    pub fn administer(&self, arguments: &[&str]) -> Result<String> {
+        let directory = self.kubectl.parent().context("kubectl has no directory")?;
+        let path = format!("{}:{}", directory.display(), std::env::var("PATH")?);
+        let mut command = Command::new(&self.kubectl);
+        let output =
+            command.env("PATH", path).args(["holdfast", "--json"]).args(arguments).output()?;
+        let error = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "holdfast {}: {}", arguments.join(" "), error.trim());
+        Ok(String::from_utf8(output.stdout)?)
+    }
+
+    /// Runs `holdfast --json` in the pod on `node`, with that node's permissions, and returns its output.
     ///
     /// # Errors
     /// If kubectl or `holdfast` fails.

@@ -7,6 +7,7 @@ use tidy::{Crate, Imports, root, writers};
 
 /// The sibling modules that a folder may import. A folder without a row may import all of them.
 const FOLDERS: &[(&str, &str)] = &[
+    ("cli/src/connection", "ca"),
     ("lab/src/disk", "clock daemons exec layout pool process"),
     ("lab/src/ledger", "journal"),
     ("lab/src/machine", "down exec layout"),

@@ -12,8 +12,8 @@ pub use create::create;
 pub use list::list;
 pub use restore::{Claims, Request, restore};
 
-use crate::kubectl::Kubectl;
-use crate::target::TargetOptions;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::target::TargetOptions;
 use anyhow::{Context as _, Result};
 use core::time::Duration;
 use health::kubernetes::text;

@@ -117,10 +117,12 @@ spec:
         {{- range .Values.replicator.extraArgs }}
         - {{ quote . }}
         {{- end }}
-        # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
+        # With these, `kubectl exec … -- holdfast cluster status` connects to this node, with the node's permissions.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix://{{ $directory }}/control.sock"}
         - {name: HOLDFAST_CREDENTIALS, value: "{{ $directory }}/credentials.pem"}
+        # Tells the administrator's `holdfast` that this pod can relay its connections.
+        - {name: HOLDFAST_NODE_POD, value: "true"}
         - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}

@@ -6,7 +6,7 @@ use crate::api::{
     SalvageVolumeRequest, SyncCatalogRequest,
 };
 use crate::route::Scope;
-use crate::{Client, Error};
+use crate::{Client, Error, mandate};
 use core::time::Duration;
 use tonic::transport::Channel;
 
@@ -31,7 +31,9 @@ impl Client {
 
     /// Carries out a plan of [`Self::plan_salvage`].
     pub async fn salvage_volume(&self, request: SalvageVolumeRequest) -> Result<(), Error> {
-        call!(self, "SalvageVolume", Local, Duration::ZERO, salvage.salvage_volume, request)
+        let plan = request.plan.clone().unwrap_or_default();
+        let client = self.mandating(&mandate::salvage(plan.replica_id, plan.isr_version));
+        call!(client, "SalvageVolume", Local, Duration::ZERO, salvage.salvage_volume, request)
             .map(drop)
     }
 
@@ -40,11 +42,14 @@ impl Client {
         &self,
         request: AdoptOrphanRequest,
     ) -> Result<AdoptOrphanResponse, Error> {
-        call!(self, "AdoptOrphan", Local, Duration::ZERO, salvage.adopt_orphan, request)
+        let client = self.mandating(&mandate::adoption(&request.id));
+        call!(client, "AdoptOrphan", Local, Duration::ZERO, salvage.adopt_orphan, request)
     }
 
     /// Deletes an orphan.
     pub async fn delete_orphan(&self, request: DeleteOrphanRequest) -> Result<(), Error> {
-        call!(self, "DeleteOrphan", Local, Duration::ZERO, salvage.delete_orphan, request).map(drop)
+        let client = self.mandating(&mandate::deletion(&request.id));
+        call!(client, "DeleteOrphan", Local, Duration::ZERO, salvage.delete_orphan, request)
+            .map(drop)
     }
 }

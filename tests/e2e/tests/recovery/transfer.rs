@@ -69,33 +69,6 @@ async fn the_runbook_copies_a_volume_in_use_and_a_snapshot() {
     })
     .await
     .unwrap();
-
-    // This kubectl lists the binding and one pod, and executes in a follower's network namespace.
-    let follower = lab.others(client.get_cluster().await.unwrap().leader).next().unwrap();
-    let binding = serde_json::json!({
-        "subjects": [{ "kind": "ServiceAccount", "name": "holdfast-node", "namespace": "n" }],
-    });
-    let owners = serde_json::json!([{ "kind": "DaemonSet", "name": "holdfast-node" }]);
-    let pod = serde_json::json!({
-        "metadata": { "namespace": "n", "name": "p", "ownerReferences": owners },
-        "status": { "phase": "Running" },
-    });
-    let kubectl = format!(
-        "#!/bin/sh\ncase $* in *clusterrolebindings*) exec echo '{{\"items\":[{binding}]}}'; esac\n\
-         [ $2 = get ] && exec echo '{{\"items\":[{pod}]}}'\n\
-         while [ $1 != -- ]; do shift; done; shift; cd /\n\
-         HOLDFAST_ENDPOINTS=unix://{} HOLDFAST_CREDENTIALS={} exec ip netns exec {} \"$@\"\n",
-        lab.layout.control_socket(follower).display(),
-        lab.layout.credentials(follower).display(),
-        lab.layout.namespace(follower),
-    );
-    fs::write(lab.layout.dir.join("script"), kubectl).unwrap();
-    sh(
-        &lab,
-        "install script kubectl; PATH=$PWD:$PATH; unset HOLDFAST_ENDPOINTS
-         holdfast --context lab volume import remote -i db.img
-         holdfast --context lab volume export remote -o - | cmp - db.img",
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

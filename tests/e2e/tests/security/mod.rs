@@ -4,4 +4,6 @@ mod access_control;
 mod certificates;
 mod encrypted;
 mod fixture;
+mod least_privilege;
+mod relay;
 mod secrets;

@@ -33,7 +33,11 @@ fn database_moves_to_the_only_survivor() {
     ledger.after(now(), TIMEOUT).unwrap();
     runbook(&cluster, SECTION, 1);
 
+    // One node is admitted before it returns, and the other while it waits.
+    says(&cluster, "node admit n2", "n2 admitted");
     on_all(&cluster, "boot", &gone);
+    says(&cluster, "status", "holdfast node admit n3");
+    runbook(&cluster, "A removed node comes back", 0);
     says(&cluster, "status", "3 of 3 nodes up");
     for node in &gone {
         says(&cluster, "orphan list", &format!(" {node} "));
@@ -41,7 +45,7 @@ fn database_moves_to_the_only_survivor() {
     println!("{} acknowledged rows, none lost", ledger.audit().unwrap().acknowledged.len());
     for orphan in cluster.holdfast("n1", &["orphan", "list"]).unwrap().as_array().unwrap() {
         let id = orphan["replica_id"].as_str().unwrap();
-        cluster.holdfast("n1", &["orphan", "delete", id, "--yes"]).unwrap();
+        cluster.administer(&["orphan", "delete", id, "--yes"]).unwrap();
     }
     healthy(&cluster);
     kubectl(&cluster, &format!("delete storageclass {NAME}"));

@@ -8,11 +8,8 @@ use std::process::Command;
 pub const REINSTALL: &str =
     "find /var/lib/holdfast /var/lib/kubelet -mindepth 1 ! -path /var/lib/holdfast/pool -delete";
 
-/// `holdfast` with the lab's node names. A command that runs in a pod asks only on a terminal.
-const HOLDFAST: &str = r#"holdfast() {
-  if [ "$*" = "cluster recover" ]; then script -qec "kubectl holdfast $*" /dev/null
-  else kubectl holdfast "${@/node-1/n1}"; fi
-}"#;
+/// `holdfast` with the lab's node names.
+const HOLDFAST: &str = r#"holdfast() { kubectl holdfast "${@/node-1/n1}"; }"#;
 
 /// The lab's cluster, once it is healthy.
 pub fn lab(test: &str) -> Option<Fixture> {

@@ -129,7 +129,7 @@ fn group_snapshot_and_changed_blocks_pass_the_verifier() {
 
     kubectl(&["delete", "volumegroupsnapshot/before-upgrade", "volumesnapshot/pg-monday"]).unwrap();
     let node = cluster.nodes().unwrap().remove(0);
-    let gone = poll(TIMEOUT, || groups(&cluster, &node).is_empty().then_some(()));
+    let gone = poll(TIMEOUT, || groups(&cluster, &node, "").is_empty().then_some(()));
     gone.expect("the group is deleted on the nodes as well");
     cluster.kubectl(&["delete", "clusterrole,clusterrolebinding", NAME]).unwrap();
     schedule_takes_the_pods_claims_together(&cluster, &namespace, &node);
@@ -151,18 +151,19 @@ fn schedule_takes_the_pods_claims_together(cluster: &Fixture, namespace: &Namesp
         ])
         .unwrap();
     cluster.kubectl(&["delete", "snapshotschedule/hourly"]).unwrap();
-    let groups = groups(cluster, node);
+    let groups = groups(cluster, node, "schedule/");
     assert_eq!(groups, [groups[0].as_str(); 2]);
-    cluster.holdfast(node, &["snapshot", "delete", "--group", &groups[0]]).unwrap();
+    cluster.administer(&["snapshot", "delete", "--group", &groups[0]]).unwrap();
 }
 
 /// The group id of each group snapshot of this scenario's claims. Other scenarios have theirs.
-fn groups(cluster: &Fixture, node: &str) -> Vec<String> {
+fn groups(cluster: &Fixture, node: &str, prefix: &str) -> Vec<String> {
     let volumes = ["data", "wal"].map(|claim| json!(cluster.volume(NAME, claim).unwrap()));
     let all = poll(TIMEOUT, || cluster.holdfast(node, &["snapshot", "list"]).ok()).unwrap();
     let mut groups = Vec::new();
     for snapshot in all.as_array().unwrap() {
-        if volumes.contains(&snapshot["volume_id"]) && snapshot["group_id"] != "" {
+        let is_wanted = snapshot["name"].as_str().unwrap().starts_with(prefix);
+        if is_wanted && volumes.contains(&snapshot["volume_id"]) && snapshot["group_id"] != "" {
             groups.push(snapshot["group_id"].as_str().unwrap().to_owned());
         }
     }
@@ -202,7 +203,8 @@ fn backup_outlives_its_mover_and_is_verified(cluster: &Fixture, namespace: &Name
     let target = format!("backuptarget/{NAME}");
     let schedule = format!("backupschedule/{NAME}");
     let request = |object: &str| cluster.kubectl(&["annotate", object, "holdfast.dev/run-now=1"]);
-    let snapshots = || groups(cluster, node);
+    // A controller that lags may have repeated the last step of the deleted SnapshotSchedule.
+    let snapshots = || groups(cluster, node, "holdfast-backup/");
     let target_objects = TARGET.replace("NAME", NAME);
     cluster.kubectl_with(&["apply", "-n", SYSTEM, "-f", "-"], &target_objects).unwrap();
     status_of(cluster, &target, |status| status["state"] == "Ready");

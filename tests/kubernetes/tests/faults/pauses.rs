@@ -118,7 +118,7 @@ fn only_pods_that_move_lose_their_volumes() {
         event(&cluster, &namespace, pod, "FailoverBlocked", reason);
     }
     let taken = cluster.volume(&namespace.name, "displaced-data0").unwrap();
-    cluster.holdfast(&nodes[1], &["volume", "detach", &taken, "--force"]).unwrap();
+    cluster.administer(&["volume", "detach", &taken, "--force"]).unwrap();
     drop(guard);
 
     // The taint goes, although a pod with a dead mount remains.

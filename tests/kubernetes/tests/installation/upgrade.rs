@@ -41,8 +41,7 @@ fn database_keeps_running_through_upgrades() {
         lab.ready(3);
         lab.run(&format!(
             "kubectl holdfast snapshot create {step} --volume {}/data-pg-0; \
-             echo kept through upgrades | kubectl exec -i -n {SYSTEM} daemonset/holdfast-node -c replicator -- \
-             holdfast volume create {step} --from-snapshot {step} --key-file -",
+             echo kept through upgrades | kubectl holdfast volume create {step} --from-snapshot {step} --key-file -",
             namespace.name
         ));
         ledger.after(now(), TIMEOUT).unwrap();

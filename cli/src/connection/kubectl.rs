@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt as _;
 
 /// Timeout of [`Kubectl::query_list`].
 const LIST_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,8 +75,26 @@ impl Kubectl {
     /// Like [`Self::run`], but kills kubectl after `timeout` or when the future is dropped.
     /// kubectl's own timeout does not cover a hung kubelet.
     pub async fn query(&self, arguments: &[&str], timeout: Duration) -> Result<String> {
+        self.query_with(arguments, "", timeout).await
+    }
+
+    /// Like [`Self::query`], with a short `input` on standard input.
+    pub async fn query_with(
+        &self,
+        arguments: &[&str],
+        input: &str,
+        timeout: Duration,
+    ) -> Result<String> {
         let mut command = tokio::process::Command::from(self.command(arguments));
-        let running = command.stdin(Stdio::null()).kill_on_drop(true).output();
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let running = async {
+            let mut child = command.kill_on_drop(true).spawn()?;
+            if let Some(mut stdin) = child.stdin.take() {
+                // If kubectl has exited early, its error output says why.
+                let _ = stdin.write_all(input.as_bytes()).await;
+            }
+            child.wait_with_output().await
+        };
         let late = || format!("kubectl {}: timed out after {timeout:?}", arguments.join(" "));
         let output = tokio::time::timeout(timeout, running).await.ok().with_context(late)?;
         stdout_of(arguments, &output.with_context(|| self.cannot_start())?)

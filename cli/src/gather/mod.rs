@@ -1,12 +1,16 @@
-//! Gathers the input of `status`, `why` and `support`: from the replicators, through kubectl, or
-//! from a support archive.
+//! Gathers the input of `status`, `why` and `support`: from the replicators and Kubernetes, or from a
+//! support archive.
+
+pub mod objects;
 
 use crate::archive::{self, KUBERNETES, STATE};
-use crate::kubectl::Kubectl;
+use crate::connection::certificate::CaUnavailable;
+use crate::connection::hedge::{self, EXEC_TIMEOUT};
+use crate::connection::kubectl::Kubectl;
+use crate::connection::own_pods::{self, NodePod};
+use crate::connection::target::{Target, TargetOptions};
 use crate::output::Output;
-use crate::target::{Target, TargetOptions};
-use crate::{objects, own_pods, remote};
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::binding::{is_live, usable};
@@ -33,7 +37,7 @@ pub struct Origin {
 /// How much to gather.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Depth {
-    /// Nothing; only check that the leader answers.
+    /// Nothing; only check that the leader answers. The `holdfast` of release 0.3.0 asks for this.
     Leader,
     /// Nodes, recent events, and the volumes that need attention.
     Summary,
@@ -61,8 +65,8 @@ pub struct Gathered {
 pub enum Source {
     /// This process queries the replicators. The observer is kept to measure speeds between calls.
     Direct(Target, Option<Box<Observer>>),
-    /// A pod queries them with `holdfast gather`, using this value of `--timeout`.
-    Kubectl(Kubectl, Option<u64>),
+    /// Likewise, and Kubernetes too. It connects only when it gathers, because a failure is a diagnosis.
+    Kubectl(Kubectl, TargetOptions, Option<Box<Observer>>),
     /// A support archive holds the results of an earlier query.
     Archive(PathBuf),
 }
@@ -75,7 +79,7 @@ impl Source {
             return Ok(Self::Archive(file));
         }
         Ok(match options.kubernetes()? {
-            Some(kubectl) => Self::Kubectl(kubectl, options.timeout),
+            Some(kubectl) => Self::Kubectl(kubectl, options.clone(), None),
             None => Self::Direct(options.connect().await?, None),
         })
     }
@@ -94,7 +98,7 @@ impl Source {
                 Observation { leader_error: Some(format!("{error:#}")), ..Observation::default() };
             Ok(Gathered { seen, ..Gathered::default() })
         })?;
-        if let (Self::Kubectl(kubectl, _), Depth::Summary | Depth::Everything) = (&*self, depth) {
+        if let (Self::Kubectl(kubectl, ..), Depth::Summary | Depth::Everything) = (&*self, depth) {
             match stuck_pods(kubectl, &gathered.seen).await {
                 Ok(found) => gathered.seen.stuck_pods = found,
                 Err(error) => gathered.missing.push(format!("Holdfast's pods: {error:#}")),
@@ -106,7 +110,9 @@ impl Source {
     async fn try_gather(&mut self, depth: Depth) -> Result<Gathered> {
         match self {
             Self::Direct(target, observer) => direct(target, observer, depth).await,
-            Self::Kubectl(kubectl, timeout) => through_kubectl(kubectl, *timeout, depth).await,
+            Self::Kubectl(kubectl, options, observer) => {
+                with_unbound_volumes(kubectl, options, observer, depth).await
+            }
             Self::Archive(file) => {
                 Ok(Gathered { seen: archive::read(file, STATE)?, ..Gathered::default() })
             }
@@ -120,7 +126,7 @@ impl Source {
     pub async fn kubernetes(&self, namespace: Option<&str>) -> Result<Kubernetes> {
         let mut kubernetes: Kubernetes = match self {
             Self::Direct(..) => Kubernetes::default(),
-            Self::Kubectl(kubectl, _) => objects::gather(kubectl, namespace).await?,
+            Self::Kubectl(kubectl, ..) => objects::gather(kubectl, namespace).await?,
             Self::Archive(file) => archive::read(file, KUBERNETES)?,
         };
         kubernetes.objects.retain(|object| {
@@ -151,20 +157,60 @@ async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String
     })
 }
 
-/// Gathers in a pod, and adds the volumes that have lost their PersistentVolume.
-async fn through_kubectl(
+/// Gathers with the user's certificate. If the CA does not answer, or no node accepts the certificate, a
+/// pod is asked for its node's view, because that is when a diagnosis is needed.
+async fn on_kubernetes(
     kubectl: &Kubectl,
-    timeout: Option<u64>,
+    options: &TargetOptions,
+    observer: &mut Option<Box<Observer>>,
     depth: Depth,
 ) -> Result<Gathered> {
-    let in_pod = async |depth: Depth| {
-        let from_leader = |gathered: &Gathered| gathered.seen.leader_error.is_none();
-        let depth = format!("{depth:?}").to_lowercase();
-        anyhow::Ok(remote::gather(kubectl, timeout, &depth, from_leader).await?.1)
+    let obstacle = match options.connect().await {
+        Ok(target) if target.is_old_release => return in_pod(kubectl, options, depth).await,
+        Ok(target) => {
+            let gathered = direct(&target, observer, depth).await?;
+            match &gathered.seen.leader_error {
+                Some(error) if !gathered.seen.is_reachable() => anyhow!("{error}"),
+                _ => return Ok(gathered),
+            }
+        }
+        Err(error) if error.is::<CaUnavailable>() => error,
+        Err(error) => return Err(error),
     };
+    // `adopt` creates objects from what it gathers, so it accepts no unauthenticated answer.
+    if depth == Depth::Snapshots {
+        return Err(obstacle);
+    }
+    eprintln!("warning: a node's pod is asked instead of the cluster: {obstacle:#}");
+    in_pod(kubectl, options, depth).await
+}
+
+/// Runs `holdfast gather` in a pod, with the read-only permissions of its node.
+async fn in_pod(kubectl: &Kubectl, options: &TargetOptions, depth: Depth) -> Result<Gathered> {
+    let depth = format!("{depth:?}").to_lowercase();
+    let timeout = options.timeout.map(|seconds| format!("--timeout={seconds}"));
+    let mut command = vec!["holdfast", "gather", &depth];
+    command.extend(timeout.as_deref());
+    let limit = EXEC_TIMEOUT.saturating_add(Duration::from_secs(options.timeout.unwrap_or(0)));
+    let ask = async |pod: NodePod| {
+        let printed = kubectl.query(&pod.exec(&command), limit).await?;
+        Ok(serde_json::from_str::<Gathered>(&printed)?)
+    };
+    let pods = own_pods::running(kubectl).await?;
+    hedge::best_answer(pods, ask, |gathered| gathered.seen.leader_error.is_none()).await
+}
+
+/// Gathers on Kubernetes, and adds the volumes that have lost their PersistentVolume.
+async fn with_unbound_volumes(
+    kubectl: &Kubectl,
+    options: &TargetOptions,
+    observer: &mut Option<Box<Observer>>,
+    depth: Depth,
+) -> Result<Gathered> {
+    let mut gather = async |depth| on_kubernetes(kubectl, options, observer, depth).await;
     let list = async || kubectl.query_list(&["persistentvolumes"]).await;
     let before = list().await;
-    let mut gathered = in_pod(depth).await?;
+    let mut gathered = gather(depth).await?;
     let Ok(before) = before.inspect_err(|error| tracing::warn!("{error:#}")) else {
         return Ok(gathered);
     };
@@ -173,7 +219,7 @@ async fn through_kubectl(
     let counts_differ =
         seen.leader_error.is_none() && known.len() as u64 != seen.cluster.volume_count;
     let mut volumes = match depth {
-        Depth::Summary if counts_differ => in_pod(Depth::Volumes).await?.seen.cluster.volumes,
+        Depth::Summary if counts_differ => gather(Depth::Volumes).await?.seen.cluster.volumes,
         _ => seen.cluster.volumes.clone(),
     };
     volumes.retain(|it| is_live(it) && !it.binding.is_empty() && !known.contains(&*it.volume_id));

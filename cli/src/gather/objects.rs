@@ -3,8 +3,8 @@
 //! Only an allow-list of fields is kept, because commands, environments and annotations can contain
 //! application secrets.
 
-use crate::kubectl::Kubectl;
-use crate::own_pods;
+use crate::connection::kubectl::Kubectl;
+use crate::connection::own_pods;
 use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use health::kubernetes::{

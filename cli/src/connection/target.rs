@@ -1,9 +1,11 @@
 //! Finds the cluster that a command is for, and connects to its replicators.
 //!
 //! Endpoints (`--endpoints`, else `HOLDFAST_ENDPOINTS`) are contacted directly. Without any, the
-//! cluster is the one in the user's kubeconfig, and commands run in one of Holdfast's pods.
+//! cluster is the one in the user's kubeconfig, and it is reached through a relay.
 
-use crate::kubectl::Kubectl;
+use super::kubectl::Kubectl;
+use super::old_release::ONLY_THE_LEADER;
+use super::session::Session;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use client::api::{ClusterView, Node};
@@ -33,7 +35,7 @@ no cluster is configured. Use one of:
 pub struct TargetOptions {
     /// Replicators to connect to, comma-separated: IP:PORT or unix:///PATH.
     ///
-    /// Without endpoints, commands run through kubectl on the cluster in your kubeconfig.
+    /// Without endpoints, the cluster in your kubeconfig is reached through kubectl.
     #[arg(long, global = true, help_heading = HEADING)]
     #[arg(env = "HOLDFAST_ENDPOINTS", hide_env_values = true, value_delimiter = ',')]
     endpoints: Vec<String>,
@@ -56,7 +58,7 @@ pub struct TargetOptions {
     /// Timeout of each request, including retries.
     ///
     /// The default is 30 seconds; 2.5 for `status` and `why`, 10 for `support`, and one day for
-    /// `volume scrub`.
+    /// `volume scrub`. A snapshot, clone or backup waits up to 3 minutes for its snapshot.
     #[arg(long, global = true, help_heading = HEADING, value_name = "SECONDS")]
     pub(crate) timeout: Option<u64>,
 }
@@ -123,12 +125,30 @@ impl TargetOptions {
         command.args(self.timeout.map(|seconds| format!("--timeout={seconds}")));
     }
 
+    /// Connects to the cluster. It need not have a leader.
+    ///
+    /// # Errors
+    /// If the options are invalid. On Kubernetes, also if no pod answers or the user gets no certificate.
+    pub async fn connect(&self) -> Result<Target> {
+        let Some(kubectl) = self.kubernetes()? else { return self.connect_directly().await };
+        let timeout = self.timeout.map(Duration::from_secs);
+        let Session { client, is_old_release } = Session::shared(kubectl, timeout).await?;
+        let resolver = Arc::new(NodeResolver::new(&client));
+        Ok(Target { client, resolver, on: self.on.clone(), timeout, is_old_release })
+    }
+
+    /// A client for a command that transfers volume data. In a relay, all of its calls queue behind them.
+    pub(crate) async fn connect_for_images(&self) -> Result<Client> {
+        let client = self.connect().await?.client();
+        Ok(if self.kubernetes()?.is_some() { client.for_images() } else { client })
+    }
+
     /// Creates clients for the endpoints, and renews the user's credentials if they are due. An
     /// unreachable cluster is not an error here.
     ///
     /// # Errors
     /// If there is no endpoint, one is malformed, or the credentials cannot be read.
-    pub async fn connect(&self) -> Result<Target> {
+    async fn connect_directly(&self) -> Result<Target> {
         if let Some(path) = &self.credentials {
             crate::ca::renew(path).await;
         }
@@ -146,7 +166,7 @@ impl TargetOptions {
             client.set_endpoints(endpoints);
         }
         let timeout = self.timeout.map(Duration::from_secs);
-        Ok(Target { client, resolver, on: self.on.clone(), timeout })
+        Ok(Target { client, resolver, on: self.on.clone(), timeout, is_old_release: false })
     }
 }
 
@@ -159,12 +179,14 @@ fn has_default_kubeconfig() -> bool {
         || std::env::home_dir().is_some_and(|home| home.join(".kube/config").exists())
 }
 
-/// A cluster that is reached through endpoints.
+/// The cluster that a command is for.
 pub struct Target {
     client: Client,
     resolver: Arc<NodeResolver>,
     on: Option<String>,
-    timeout: Option<Duration>,
+    pub(crate) timeout: Option<Duration>,
+    /// Whether only the leader can be reached, because no pod has a relay yet.
+    pub(crate) is_old_release: bool,
 }
 
 impl Target {
@@ -193,6 +215,7 @@ impl Target {
     /// # Errors
     /// If no way to the node is found within `timeout`.
     pub async fn reach(&self, node: &Node, timeout: Duration) -> Result<Client> {
+        ensure!(!self.is_old_release, "cannot reach node {}: {ONLY_THE_LEADER}", node.name);
         let client = self.resolver.resolve(node, timeout).await;
         Ok(client
             .with_context(|| format!("cannot reach node {}", node.name))?

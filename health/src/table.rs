@@ -124,7 +124,7 @@ const PODS: &[Cause] = &[
         "during a rollout, the new pod is scheduled away from its volume and waits; it has no \
          `holdfast.dev/pinned-node` annotation",
         "The API server cannot reach the placement webhook on port 7430 of the \
-         `holdfast-controller` pods, or the old pod's node is cordoned.",
+         `holdfast-web` pods, or the old pod's node is cordoned.",
         "Allow that port in your firewall or network policy, and check that the \
          MutatingWebhookConfiguration `holdfast-placement` has a `caBundle`; or uncordon the \
          node. The pod is then recreated next to the old one within 10 s. Deleting the old pod \
@@ -324,8 +324,9 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a returning node cannot join",
         "The node was removed from the cluster, and has come back with its old data.",
-        "Keep its pool. On Kubernetes, delete the node's `holdfast-node` pod; otherwise start it with \
-         a new id and an empty data directory. `holdfast orphan list` then shows its old replicas.",
+        "Keep its pool. On Kubernetes, run `holdfast node admit NODE` and delete its `holdfast-node` \
+         pod; otherwise start it with a new id and an empty data directory. \
+         `holdfast orphan list` then shows its old replicas.",
     )
     .codes(&[ErrorCode::NodeRemoved]),
     Cause::new(

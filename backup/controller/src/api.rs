@@ -45,7 +45,7 @@ pub enum Error {
     #[error("{}", .0.message())]
     Cluster(#[from] client::Error),
     #[error("cannot issue a certificate: {0}")]
-    Certificate(Box<ca::CaError>),
+    Certificate(Box<client::credentials::Error>),
 }
 
 impl Error {
@@ -164,6 +164,14 @@ impl Api {
             )
             .await,
         )
+    }
+
+    /// Whether an object has this name. A dry run finds that out without the right to read it.
+    pub async fn is_taken(&self, path: &str, name: &str) -> Result<bool> {
+        let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+        let object = json!({ "metadata": { "name": name } });
+        let request = Request::new(path).create(&dry_run, object.to_string().into());
+        Ok(unless(409, send(&self.kubernetes, request).await)?.is_none())
     }
 
     /// Merges `patch` into `object`, or into its status, unless it has changed since it was read.

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod api;
+mod certificate;
 mod claims;
 mod decide;
 mod deleted_volumes;

@@ -118,7 +118,7 @@ fn cause(target: &Value, schedules: &[Value]) -> String {
 }
 
 async fn list(api: &Api, movers: &mut Movers<'_>, target: &Value, key: &str) -> Result<State> {
-    let task = Task::new("list", key, target, None).briefly();
+    let task = Task::new("list", key, target).briefly();
     let state = movers.state(&task).await?;
     match state {
         State::Absent => movers.start(&task, vec!["list".into()]).await?,

@@ -80,7 +80,7 @@ pub async fn look_up(
     let key = format!("{} {arguments:?}", text(owner, "/metadata/uid"));
     let waited = Timestamp::now().as_second() - created(owner).as_second();
     let retry_seconds = (waited / 4).clamp(*RETRY_SECONDS.start(), *RETRY_SECONDS.end());
-    let task = Task::new("lookup", &key, target, None)
+    let task = Task::new("lookup", &key, target)
         .on_behalf_of(owner)
         .briefly()
         .repeated_after(retry_seconds as u32);

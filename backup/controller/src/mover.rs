@@ -1,8 +1,7 @@
 //! The Jobs that run the data mover.
 
-use crate::api::{
-    Api, CALL_TIMEOUT, Error, Result, created, name, namespace, owned_by, revision, within,
-};
+use crate::api::{Api, Error, Result, created, name, namespace, owned_by, revision, within};
+use crate::certificate;
 use client::backup::{EXIT_INVALID, EXIT_MISSED_CHANGES, EXIT_NO_BACKUP, HOST_VARIABLE};
 use client::credentials::Subject;
 use client::credentials::secret::digest;
@@ -54,18 +53,23 @@ pub struct Task<'a> {
 
 impl<'a> Task<'a> {
     /// `key` must identify the work.
-    pub fn new(verb: &str, key: &str, target: &'a Value, subject: Option<Subject>) -> Self {
+    pub fn new(verb: &str, key: &str, target: &'a Value) -> Self {
         let hash = digest(format!("{key} {}", revision(target)).as_bytes());
         Self {
             name: format!("holdfast-{verb}-{}", &hash[..12]),
             tenant: "",
             target,
-            subject,
+            subject: None,
             deadline_seconds: DEADLINE_SECONDS,
             retries: RETRIES,
             kept_seconds: KEPT_SECONDS,
             local_bytes: BTreeMap::new(),
         }
+    }
+
+    /// Gives it access to the cluster as `subject`.
+    pub fn acting_as(self, subject: Subject) -> Self {
+        Self { subject: Some(subject), ..self }
     }
 
     /// Counts it towards the limit of the namespace of `object`, if that has one.
@@ -148,7 +152,7 @@ impl<'a> Movers<'a> {
             return Err(failure(job, &pod, task.target));
         }
         if pod.is_null() || pod["status"]["phase"] == "Pending" {
-            self.certify(task, job).await?;
+            certificate::provide(self.api, job).await?;
             let refusals = if pod.is_null() { self.refusals(job).await? } else { Vec::new() };
             if let Some(cause) = why_not_started(job, &pod, &refusals, Timestamp::now()) {
                 let job = &task.name;
@@ -232,22 +236,9 @@ impl<'a> Movers<'a> {
             .create(&self.path, &job(task, template["template"].take(), arguments))
             .await?
         {
-            Some(job) => self.certify(task, &job).await,
+            Some(job) => certificate::provide(self.api, &job).await,
             None => Ok(()),
         }
-    }
-
-    /// The certificate's Secret is deleted with the Job.
-    async fn certify(&self, task: &Task<'_>, job: &Value) -> Result<()> {
-        let Some(subject) = task.subject else { return Ok(()) };
-        let issued = ca::issue(self.api.kubernetes.client(), self.api.namespace.clone(), subject);
-        let pem = tokio::time::timeout(CALL_TIMEOUT, issued)
-            .await?
-            .map_err(|error| Error::Certificate(error.into()))?;
-        let metadata =
-            json!({ "name": task.name, "ownerReferences": owned_by("batch/v1", "Job", job) });
-        let secret = json!({ "metadata": metadata, "stringData": { "credentials.pem": pem } });
-        self.api.create(&within(&self.api.namespace, "secrets"), &secret).await.map(drop)
     }
 
     /// Whether the state of any Job was asked for.
@@ -386,7 +377,12 @@ fn job(task: &Task<'_>, mut pod: Value, mut arguments: Vec<String>) -> Value {
     pod["spec"]["containers"][0]["args"] = json!(arguments);
     let owner = owned_by("holdfast.dev/v1alpha1", "BackupTarget", task.target);
     json!({
-        "metadata": { "name": task.name, "labels": pod["metadata"]["labels"], "ownerReferences": owner },
+        "metadata": {
+            "name": task.name,
+            "labels": pod["metadata"]["labels"],
+            "annotations": { certificate::SUBJECT: json!(task.subject).to_string() },
+            "ownerReferences": owner,
+        },
         "spec": {
             "backoffLimit": task.retries,
             "activeDeadlineSeconds": task.deadline_seconds,
@@ -437,7 +433,7 @@ mod tests {
     #[test]
     fn mover_prefers_the_nodes_with_most_of_its_data_and_learns_where_it_runs() {
         let [one, two, three] = ["one", "two", "three"].map(String::from);
-        let task = Task::new("backup", "", &Value::Null, None);
+        let task = Task::new("backup", "", &Value::Null);
         let task = task.near([&one, &two], 1 << 40).near([&two, &three], 1 << 20);
         let template = json!({ "spec": { "containers": [{ "env": [{ "name": "KEPT" }] }] } });
         let job = job(&task, template, Vec::new());
@@ -457,7 +453,7 @@ mod tests {
     #[test]
     fn deadline_leaves_time_to_read_a_terabyte_slowly() {
         for (limit, mib_per_second) in [(None, 10), (Some(1 << 20), 1)] {
-            let task = Task::new("backup", "", &Value::Null, None).reading(1 << 40, limit);
+            let task = Task::new("backup", "", &Value::Null).reading(1 << 40, limit);
             let job = job(&task, json!({ "spec": { "containers": [{}] } }), Vec::new());
             assert!(
                 job["spec"]["activeDeadlineSeconds"].as_u64() > Some((1 << 20) / mib_per_second)
@@ -469,7 +465,7 @@ mod tests {
     fn namespace_that_has_its_share_of_jobs_delays_no_other() {
         let [busy, other] =
             ["busy", "other"].map(|name| json!({ "metadata": { "namespace": name } }));
-        let task = |verb, claim| Task::new(verb, "", &Value::Null, None).on_behalf_of(claim);
+        let task = |verb, claim| Task::new(verb, "", &Value::Null).on_behalf_of(claim);
         let running =
             job(&task("lookup", &busy), json!({ "spec": { "containers": [{}] } }), Vec::new());
         let mut jobs = vec![running; MAX_PER_TENANT];

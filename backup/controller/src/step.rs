@@ -60,9 +60,9 @@ impl Worker<'_> {
     }
 
     /// Each attempt has a Job of its own.
-    fn task(&self, verb: &str, subject: Option<Subject>) -> Task<'_> {
+    fn task(&self, verb: &str) -> Task<'_> {
         let key = format!("{} {} {}", self.step.name, self.step.failures, self.revision);
-        Task::new(verb, &key, self.target, subject)
+        Task::new(verb, &key, self.target)
     }
 
     async fn running(&self, movers: &Movers<'_>, task: &Task<'_>) -> Outcome {
@@ -109,7 +109,7 @@ impl Worker<'_> {
     }
 
     async fn back_up(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
-        let task = self.task("backup", Some(Subject::Mover));
+        let task = self.task("backup");
         let warning = match movers.state(&task).await {
             Ok(State::Absent) => return self.start_upload(movers, task).await,
             Ok(State::Running) => return Ok(self.running(movers, &task).await),
@@ -175,12 +175,18 @@ impl Worker<'_> {
         for snapshot in &group.snapshots {
             task = task.near(&snapshot.nodes, snapshot.size_bytes);
         }
-        movers.start(&task, arguments).await?;
+        let id = group.group_id.parse().map_err(|_| {
+            Error::Failed(format!(
+                "the id {:?} of the group snapshot is not a UUID",
+                group.group_id
+            ))
+        })?;
+        movers.start(&task.acting_as(Subject::GroupMover(id)), arguments).await?;
         Ok(STARTED)
     }
 
     async fn verify(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
-        let task = self.task("verify", None);
+        let task = self.task("verify");
         match movers.state(&task).await? {
             State::Absent => self.start_maintenance(movers, &task, vec!["verify".into()]).await,
             State::Running => Ok(self.running(movers, &task).await),
@@ -195,7 +201,7 @@ impl Worker<'_> {
     }
 
     async fn prune(&self, movers: &mut Movers<'_>) -> Result<Outcome> {
-        let task = self.task("prune", None);
+        let task = self.task("prune");
         match movers.state(&task).await? {
             State::Absent => {
                 let cluster = self.api.cluster.view_cluster(ClusterView::Members).await?;

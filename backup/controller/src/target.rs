@@ -122,7 +122,7 @@ pub async fn test(
     }
     // A test from before the first backup is repeated: it would seem to show that the repository is gone.
     let key = format!("{:?} {request} {}", before.next_probe_time, before.is_initialized());
-    let result = match probe(movers, &Task::new("probe", &key, target, None).briefly()).await {
+    let result = match probe(movers, &Task::new("probe", &key, target).briefly()).await {
         Ok(None) => return record(api, target, &before).await,
         Ok(Some(found)) => Ok(found),
         Err(error) if error.is_lasting() => Err(error.to_string()),

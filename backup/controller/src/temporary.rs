@@ -144,8 +144,9 @@ pub async fn fill(
     let target = api.target_of(source).await?;
     let mut arguments = selection.arguments(api).await?;
     arguments.push(format!("--volume={id}"));
-    let subject = id.parse().ok().map(Subject::Restorer);
-    let task = Task::new("restore", &arguments.join(" "), &target, subject).on_behalf_of(source);
+    let subject = Subject::Restorer(id.parse().map_err(|_| not_ours(bound))?);
+    let task =
+        Task::new("restore", &arguments.join(" "), &target).acting_as(subject).on_behalf_of(source);
     let task =
         task.near(volume.replicas.iter().map(|replica| &replica.node_name), volume.size_bytes);
     if matches!(movers.state(&task).await?, State::Absent) {

@@ -2,17 +2,17 @@
 #![forbid(unsafe_code)]
 
 use anyhow::{Context as _, Result};
+use ca::Requester;
 use clap::Parser;
 use client::api::{AddNodeRequest, GetClusterResponse, Pool};
 use client::credentials::Credentials;
-use join::certificate::Controllers;
-use join::cluster;
 use join::files::{self, PoolEntry, control};
 use join::inspect::{self, Contents};
 use join::network::Subnet;
 use join::object::Object;
 use join::pool::{Place, Pools, Traits};
 use join::registry::{Candidate, JoinError, Registry};
+use join::{certificate, cluster};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
@@ -81,9 +81,9 @@ async fn main() -> ExitCode {
 
 async fn run(arguments: Arguments) -> Result<()> {
     let kubernetes = kube::Client::try_default().await.context("the Kubernetes API")?;
-    let controllers = Controllers::new(kubernetes.clone(), &arguments.namespace);
+    let ca = Requester::new(kubernetes.clone(), &arguments.namespace);
     if arguments.renew {
-        return renew(&arguments, &controllers).await;
+        return renew(&arguments, &ca).await;
     }
     preflight(&arguments)?;
     let data_address = match arguments.storage_network {
@@ -129,7 +129,8 @@ async fn run(arguments: Arguments) -> Result<()> {
     let (mut registry, credentials, view) = loop {
         let registry = enter(&arguments, &object, &node).await?;
         let entry = &registry.nodes[name];
-        let credentials = controllers.obtain(directory, registry.cluster, entry.number).await?;
+        let credentials =
+            certificate::obtain(&ca, directory, registry.cluster, entry.number).await?;
         if entry.prepared {
             join::update::wait_until_safe(name, &cluster::members(&registry), &credentials).await;
         }
@@ -145,7 +146,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         }
         tracing::info!(
             entry.number,
-            "the cluster has removed this node: it joins under a new number"
+            "the cluster has removed this node: it joins under a new number once it is admitted"
         );
         change(&object, |registry| registry.assign_number(&node)).await?;
         contents = read_pools(&arguments, &places, &mut node);
@@ -193,12 +194,12 @@ async fn run(arguments: Arguments) -> Result<()> {
 }
 
 /// Renews the certificate until SIGTERM, then exits at once, so as not to delay the next pod.
-async fn renew(arguments: &Arguments, controllers: &Controllers) -> Result<()> {
+async fn renew(arguments: &Arguments, ca: &Requester) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let own =
         files::read_identity(&arguments.directory)?.context("--renew: this node has not joined")?;
     tokio::select! {
-        () = controllers.renew(&arguments.directory, own.cluster, own.number) => {}
+        () = certificate::renew(ca, &arguments.directory, own.cluster, own.number) => {}
         _ = terminate.recv() => {}
     }
     Ok(())

@@ -99,6 +99,7 @@ fn parse(object: &ConfigMap) -> Result<(Registry, String)> {
 }
 
 fn object(registry: &Registry, resource_version: Option<String>) -> Result<ConfigMap> {
+    // The chart's policy `holdfast-registry` depends on this layout.
     let text = serde_json::to_string_pretty(registry)?;
     Ok(ConfigMap {
         metadata: ObjectMeta {

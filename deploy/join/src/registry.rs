@@ -10,6 +10,7 @@ mod tests;
 use crate::inspect::{Contents, Description};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use thiserror::Error;
 use types::ErrorCode;
 use uuid::Uuid;
@@ -56,7 +57,17 @@ pub struct Entry {
     pub unknown: BTreeMap<String, serde_json::Value>,
 }
 
-/// The contents of the registry's ConfigMap.
+impl Entry {
+    /// An address must be in its canonical form, so that equal addresses are equal strings.
+    fn is_valid_peer(&self) -> bool {
+        let Ok(address) = self.address.parse::<IpAddr>() else { return false };
+        let is_host = !address.is_unspecified() && !address.is_multicast();
+        self.number > 0 && is_host && address.to_string() == self.address
+    }
+}
+
+/// The contents of the registry's ConfigMap. The chart's policy `holdfast-registry` depends on the
+/// order of the fields here and in [`Entry`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry {
     pub cluster: Uuid,
@@ -255,13 +266,14 @@ impl Registry {
     }
 
     /// The nodes with distinct addresses, newest first. If an address was reused, the newest node
-    /// has it.
+    /// has it. Nodes write their own entries, so one that a replicator would reject is left out.
     #[must_use]
     pub fn reachable(&self) -> Vec<(u64, &str)> {
-        let known = self.nodes.values().filter(|entry| !entry.address.is_empty());
+        let known = self.nodes.values().filter(|entry| entry.is_valid_peer());
         let mut nodes: Vec<(u64, &str)> =
             known.map(|entry| (entry.number, entry.address.as_str())).collect();
         nodes.sort_unstable_by_key(|(number, _)| core::cmp::Reverse(*number));
+        nodes.dedup_by_key(|(number, _)| *number);
         let mut seen = BTreeSet::new();
         nodes.retain(|(_, address)| seen.insert(*address));
         nodes
@@ -280,7 +292,7 @@ impl Registry {
             return (peers.len() == own.initial_voters.len()).then_some(peers);
         }
         let here = &self.nodes.get(&own.name)?.address;
-        peers.retain(|(_, address)| address != here);
+        peers.retain(|(number, address)| *number != own.number && address != here);
         let only_node = !self.recreated && self.nodes.len() == 1;
         (has_state || only_node || !peers.is_empty()).then_some(peers)
     }

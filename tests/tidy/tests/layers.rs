@@ -61,7 +61,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("backup-controller", &["types", "client", "csi-common", "health", "k8s", "ca"]),
     ("webhook", &["client", "health", "k8s", "listener", "types"]),
     ("metrics", &["client", "credentials", "health", "listener"]),
-    ("web", &["client", "health", "listener"]),
+    ("web", &["ca", "client", "health", "listener"]),
     ("csi-controller", &["types", "client", "proto", "csi-common"]),
     (
         "controller",
@@ -78,7 +78,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "web",
         ],
     ),
-    ("join", &["types", "client", "health", "hostio"]),
+    ("join", &["types", "ca", "client", "health", "hostio"]),
     ("lab", &["types", "hostio", "frontend", "client", "proto"]),
     ("manifests", &[]),
     ("health", &["types", "client"]),

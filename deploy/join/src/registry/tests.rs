@@ -159,3 +159,23 @@ fn only_a_node_without_replicas_changes_its_cluster() {
         assert_eq!(Registry::enter(Some(old.clone()), FRESH, 3, &x).is_ok(), admitted);
     }
 }
+
+#[test]
+fn false_entry_of_one_node_does_not_reach_the_configuration_of_another() {
+    let (mut registry, [_, b, _]) = prepared();
+    let own = b.identity.unwrap();
+    for (number, address) in [
+        (0, "10.0.0.1"),
+        (2, "10.0.0.1"),
+        (3, "10.0.0.1"),
+        (1, "0.0.0.0"),
+        (1, "a"),
+        (1, "fd00::01"),
+    ] {
+        let entry = registry.nodes.get_mut("a").unwrap();
+        entry.number = number;
+        entry.address = address.into();
+        let peers = registry.peers(&own, true).unwrap();
+        assert!(matches!(peers[..], [(3, _)]), "{number} at {address}: {peers:?}");
+    }
+}

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 const NODES: &str = "daemonset/holdfast-node";
 const CONTROLLERS: &str = "deployment/holdfast-controller";
+const CA: &str = "deployment/holdfast-ca";
 const REGISTRY: &str = "configmap/holdfast-registry";
 const SECRET: &str = "secret/holdfast-ca";
 
@@ -25,7 +26,7 @@ fn restart_all_nodes(cluster: &Fixture) {
 }
 
 fn rolled_out(cluster: &Fixture) {
-    for object in [NODES, CONTROLLERS] {
+    for object in [NODES, CONTROLLERS, CA] {
         system(cluster, &["rollout", "status", object, KUBECTL_TIMEOUT]);
     }
 }
@@ -48,12 +49,12 @@ fn expiry(node: &Value) -> f64 {
     node["expires_unix_seconds"].as_f64().unwrap()
 }
 
-/// Checks that the current certificate in Prometheus' Secret can read a controller's metrics.
+/// Checks that the current certificate in Prometheus' Secret can read the metrics.
 fn metrics_are_read(cluster: &Fixture) {
     let node = cluster.nodes().unwrap().remove(0);
     let read = poll(TIMEOUT, || {
         let secret = cluster.get(&["secret/holdfast-metrics", "-n", SYSTEM]).ok()?;
-        let label = "app.kubernetes.io/component=controller";
+        let label = "app.kubernetes.io/component=web";
         let pods = cluster.get(&["pods", "-n", SYSTEM, "-l", label]).ok()?;
         let address =
             SocketAddr::new(pods["items"][0]["status"]["podIP"].as_str()?.parse().ok()?, 7427);
@@ -113,18 +114,16 @@ fn cluster_recovers_from_lost_ca_and_expired_certificates() {
     });
     let rows = postgres.sql(0, "select count(*) from kept").unwrap();
 
-    let controllers =
-        cluster.get(&[CONTROLLERS, "-n", SYSTEM]).unwrap()["spec"]["replicas"].to_string();
-    system(&cluster, &["scale", CONTROLLERS, "--replicas=0"]);
-    system(&cluster, &["delete", "pods", "-l", "app.kubernetes.io/component=controller"]);
-    // Wait until the last certificate that they can have issued has expired; this depends on the
+    system(&cluster, &["scale", CA, "--replicas=0"]);
+    system(&cluster, &["delete", "pods", "-l", "app.kubernetes.io/component=ca"]);
+    // Wait until the last certificate that the CA can have issued has expired; this depends on the
     // clock, not on the machine's speed. Established connections are not affected.
     std::thread::sleep(Duration::from_secs(61));
     postgres.sql(0, "update kept set n = 2").unwrap();
     postgres.scale(0).unwrap();
     restart_all_nodes(&cluster);
     patch(&cluster, SECRET, &json!({"data": {"lifetime-seconds": null}}));
-    system(&cluster, &["scale", CONTROLLERS, "--replicas", &controllers]);
+    system(&cluster, &["scale", CA, "--replicas=2"]);
     all(&cluster, "TLS only", |node| expiry(node) > now() + 86_400.0);
     postgres.scale(1).unwrap();
     assert_eq!(postgres.sql(0, "select count(*) from kept where n = 2").unwrap(), rows);

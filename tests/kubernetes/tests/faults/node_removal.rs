@@ -1,4 +1,5 @@
-//! A node fails permanently. The cluster removes it, and it can rejoin empty as a new node.
+//! A node fails permanently. The cluster removes it, and it can rejoin empty as a new node once an
+//! administrator has admitted it.
 
 use kubernetes::fixture::{FaultGuard, Fixture, SYSTEM};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
@@ -53,7 +54,8 @@ fn member(cluster: &Fixture, via: &str, name: &str) -> Option<(u64, String, bool
 fn empty_directory(cluster: &Fixture, node: &str) {
     let daemonset = cluster.get(&["daemonset", "-n", SYSTEM, "holdfast-node"]).unwrap();
     let join = &daemonset["spec"]["template"]["spec"]["initContainers"][0]["command"];
-    let directory = join.as_array().unwrap().last().unwrap().as_str().unwrap().to_owned();
+    assert_eq!(join[1], "--directory");
+    let directory = join[2].as_str().unwrap();
     let remove = format!("find {directory} -mindepth 1 -type f -print -delete");
     let removed = cluster.on_node(node, &remove).unwrap();
     assert!(removed.contains("identity.json"), "{removed}");
@@ -78,6 +80,19 @@ fn deleted_node_is_removed_and_rejoins_with_a_new_number() {
     removed.expect("the cluster removes the node");
 
     drop(guard);
+    let advice = format!("`holdfast node admit {gone}`");
+    let logs = ["logs", "-n", SYSTEM, "-l", "app.kubernetes.io/component=node", "-c", "join"];
+    let waiting = poll(TIMEOUT, || cluster.kubectl(&logs).ok().filter(|log| log.contains(&advice)));
+    waiting.expect("the node's pod says what it waits for");
+    assert_eq!(member(&cluster, via, gone), None);
+    // For a member, the command only ends a revocation.
+    let revoke = serde_json::json!({ "data": { via: "revoked" } }).to_string();
+    let admissions = "configmap/holdfast-admissions";
+    cluster.kubectl(&["patch", admissions, "-n", SYSTEM, "-p", &revoke]).unwrap();
+    cluster.administer(&["node", "admit", via]).unwrap();
+    let refused = cluster.administer(&["node", "admit", via]).unwrap_err();
+    assert!(refused.to_string().contains("is a member"), "{refused}");
+    cluster.administer(&["node", "admit", gone]).unwrap();
     let back = poll(TIMEOUT, || {
         member(&cluster, via, gone).filter(|(_, role, up)| *up && role == "voter")
     });

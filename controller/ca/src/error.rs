@@ -1,0 +1,24 @@
+//! Why the CA cannot do its work for now. It retries after each of these errors.
+
+use thiserror::Error;
+
+#[derive(Debug, Error)]
+pub enum CaError {
+    #[error(transparent)]
+    Kubernetes(#[from] kube::Error),
+    #[error("the Kubernetes API did not answer")]
+    Timeout,
+    #[error(transparent)]
+    Credentials(#[from] credentials::Error),
+    #[error("no node has registered yet")]
+    NoCluster,
+    #[error("the key {key} of {object} is malformed: {source}")]
+    Malformed { object: &'static str, key: &'static str, source: serde_json::Error },
+}
+
+impl CaError {
+    /// Whether another replica of the CA has written the object first.
+    pub fn is_conflict(&self) -> bool {
+        matches!(self, Self::Kubernetes(kube::Error::Api(status)) if status.code == 409)
+    }
+}

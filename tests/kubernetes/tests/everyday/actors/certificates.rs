@@ -100,7 +100,8 @@ impl Token {
         let pod = self.pod["metadata"]["name"].as_str().unwrap();
         let address = self.pod["status"]["hostIP"].as_str().unwrap();
         let script = format!(
-            "cd $(mktemp -d) && trap 'rm -r $PWD' EXIT && cat >pem && echo the key of this test >key && \
+            "scratch=$(mktemp -d) && trap 'rm -r $scratch' EXIT && cd $scratch && \
+             cat >pem && echo the key of this test >key && \
              holdfast --endpoints={address} --credentials=pem {command}"
         );
         let exec = ["exec", "-i", "-n", SYSTEM, pod, "-c", "csi-node", "--", "sh", "-c", &script];

@@ -413,14 +413,23 @@ impl Lab {
         (1..=self.nodes).map(endpoint).collect::<Vec<_>>().join(",")
     }
 
+    /// Returns the environment variables that make `holdfast` an administrator of this lab.
+    #[must_use]
+    pub fn variables(&self) -> [(&'static str, String); 2] {
+        let credentials = self.layout.user_credentials().display().to_string();
+        [("HOLDFAST_ENDPOINTS", self.endpoints()), ("HOLDFAST_CREDENTIALS", credentials)]
+    }
+
     /// Returns POSIX shell commands that put the lab's programs on the `PATH` and point `holdfast`
     /// at this lab.
     #[must_use]
     pub fn shell_environment(&self) -> String {
         let quoted = |text: &str| format!("'{}'", text.replace('\'', r"'\''"));
+        let exports =
+            self.variables().map(|(name, value)| format!("export {name}={}", quoted(&value)));
         format!(
-            "export HOLDFAST_ENDPOINTS={}\nexport PATH={}:\"$PATH\"",
-            quoted(&self.endpoints()),
+            "{}\nexport PATH={}:\"$PATH\"",
+            exports.join("\n"),
             quoted(&self.programs.to_string_lossy())
         )
     }

@@ -222,7 +222,9 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         Command::Down { place, .. } => down_one(&absolute(&place.dir)?),
         Command::Status { place } => status(&open(&place)?).await,
         Command::Env { place } => {
-            say!("{}", open(&place)?.shell_environment());
+            let lab = open(&place)?;
+            crate::ca::certify_user(&lab.layout)?;
+            say!("{}", lab.shell_environment());
             Ok(())
         }
         Command::Cut { node, place } => open(&place)?.cut(node),

@@ -154,7 +154,14 @@ impl Layout {
         self.dir.join("scraper.pem")
     }
 
-    /// The administrator's certificate and key.
+    /// The administrator's certificate and key for use outside the lab's network. They are not enrolled, so no
+    /// program tries to reach the CA with them.
+    #[must_use]
+    pub fn user_credentials(&self) -> PathBuf {
+        self.dir.join("user.pem")
+    }
+
+    /// An administrator's certificate and key that the CA renews, for use inside the lab's network.
     #[must_use]
     pub fn administrator_credentials(&self) -> PathBuf {
         self.dir.join("administrator.pem")

@@ -3,6 +3,7 @@
 use crate::layout::Layout;
 use anyhow::{Context as _, Result};
 use client::Client;
+use client::credentials::{Credentials, file};
 use hyper_util::rt::TokioIo;
 use proto::csi::controller_client::ControllerClient;
 use proto::csi::identity_client::IdentityClient;
@@ -55,15 +56,16 @@ pub async fn csi_identity(path: &Path) -> Result<IdentityClient<Channel>> {
     Ok(IdentityClient::new(unix(path).await?))
 }
 
-/// Returns a client for the replicators of `nodes` over their Unix sockets; `[local]` calls go to
+/// Returns an administrator's client for the replicators of `nodes` over their Unix sockets; `[local]` calls go to
 /// the first. Redirects are not followed, because TCP addresses are reachable only inside the lab.
 ///
 /// # Errors
-/// If there are none.
+/// If there are none, or the credentials cannot be read.
 pub fn replicators(layout: &Layout, nodes: impl IntoIterator<Item = u64>) -> Result<Client> {
     let endpoints: Vec<String> = nodes
         .into_iter()
         .map(|node| format!("unix://{}", layout.control_socket(node).display()))
         .collect();
-    Ok(Client::new(&endpoints)?.without_redirects())
+    let credentials = Credentials::fixed(file::read(&layout.user_credentials())?);
+    Ok(Client::new(&endpoints)?.with_credentials(Some(credentials)).without_redirects())
 }

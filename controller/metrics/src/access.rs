@@ -24,7 +24,8 @@ impl Access {
         let own = own.current().ok_or_else(|| io::Error::other("there is no certificate yet"))?;
         // Only the current CA is used: Prometheus does not announce which CAs it trusts.
         let strict = Credentials::fixed(own.without_previous_ca().map_err(io::Error::other)?);
-        let (stream, subject) = credentials::accept(&strict, stream).await?;
+        let (stream, credentials::Peer { subject, .. }) =
+            credentials::accept(&strict, stream).await?;
         let reads = [Subject::Scraper, Subject::Observer, Subject::Administrator];
         Ok((stream, (!reads.contains(&subject)).then_some(subject)))
     }

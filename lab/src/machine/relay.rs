@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::io::copy_bidirectional;
+use tokio::io::{BufReader, copy_bidirectional};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ pub struct Arguments {
     /// The address to connect to.
     #[arg(long)]
     to: SocketAddr,
-    /// The client certificate and key (PEM) for that address.
+    /// The node's certificate and key (PEM), for clients that present none of their own.
     #[arg(long)]
     credentials: PathBuf,
 }
@@ -49,8 +49,11 @@ fn listen(socket: &Path) -> Result<UnixListener> {
 }
 
 /// Copies data both ways. When either side closes, both connections are closed.
-async fn relay(mut from: UnixStream, to: SocketAddr, credentials: Credentials) {
-    let connecting = credentials::connect(Some(&credentials), to, None);
+async fn relay(from: UnixStream, to: SocketAddr, credentials: Credentials) {
+    let mut from = BufReader::new(from);
+    let Ok(has_own) = credentials::starts_with_tls(&mut from).await else { return };
+    let credentials = if has_own { None } else { Some(&credentials) };
+    let connecting = credentials::connect(credentials, to, None);
     if let Ok(Ok(mut to)) = timeout(CONNECT_TIMEOUT, connecting).await {
         let _ = copy_bidirectional(&mut from, &mut to).await;
     }

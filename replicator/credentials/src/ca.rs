@@ -25,6 +25,21 @@ pub const LIFETIME: Duration = Duration::from_secs(14 * 86_400);
 /// The usages of a certificate, as named by Kubernetes' certificates.k8s.io/v1.
 pub const REQUESTED_USAGES: [&str; 3] = ["digital signature", "client auth", "server auth"];
 
+/// The attribute that carries [`Terms::name`]: `uid` of RFC 4519. A common name is limited to 64 characters.
+pub(crate) const NAME_ATTRIBUTE: [u64; 7] = [0, 9, 2342, 19_200_300, 100, 1, 1];
+/// The longest name in a certificate, in bytes. Any Kubernetes node name fits.
+const MAX_NAME: usize = 253;
+
+/// What one certificate says besides its subject.
+#[derive(Clone, Debug, Default)]
+pub struct Terms {
+    /// The user's name, or the only name under which a node may be a member. Unprintable characters are
+    /// escaped, and a name of more than 253 bytes is cut and ends in a digest.
+    pub name: Option<String>,
+    /// Replaces the CA's default lifetime.
+    pub lifetime: Option<Duration>,
+}
+
 /// The key and certificate of one cluster's CA.
 pub struct CertificateAuthority {
     certificate: String,
@@ -91,8 +106,21 @@ impl CertificateAuthority {
     /// # Errors
     /// [`Error::Generate`].
     pub fn issue(&self, cluster: ClusterId, subject: Subject) -> Result<String, Error> {
+        self.issue_with(cluster, subject, &Terms::default())
+    }
+
+    /// Like [`Self::issue`], with a name or a lifetime.
+    ///
+    /// # Errors
+    /// [`Error::Generate`].
+    pub fn issue_with(
+        &self,
+        cluster: ClusterId,
+        subject: Subject,
+        terms: &Terms,
+    ) -> Result<String, Error> {
         let key = KeyPair::generate()?;
-        let certificate = leaf(cluster, subject, self.lifetime)?.signed_by(&key, &self.issuer)?;
+        let certificate = self.leaf(cluster, subject, terms)?.signed_by(&key, &self.issuer)?;
         Ok(key.serialize_pem() + &certificate.pem() + &self.certificate)
     }
 
@@ -107,9 +135,42 @@ impl CertificateAuthority {
         subject: Subject,
         request: &str,
     ) -> Result<String, Error> {
+        self.sign_with(cluster, subject, request, &Terms::default())
+    }
+
+    /// Like [`Self::sign`], with a name or a lifetime.
+    ///
+    /// # Errors
+    /// As [`Self::sign`].
+    pub fn sign_with(
+        &self,
+        cluster: ClusterId,
+        subject: Subject,
+        request: &str,
+        terms: &Terms,
+    ) -> Result<String, Error> {
         let mut request = CertificateSigningRequestParams::from_pem(request)?;
-        request.params = leaf(cluster, subject, self.lifetime)?;
+        request.params = self.leaf(cluster, subject, terms)?;
         Ok(request.signed_by(&self.issuer)?.pem() + &self.certificate)
+    }
+
+    fn leaf(
+        &self,
+        cluster: ClusterId,
+        subject: Subject,
+        terms: &Terms,
+    ) -> Result<CertificateParams, Error> {
+        let lifetime = terms.lifetime.unwrap_or(self.lifetime).min(CA_LIFETIME);
+        let mut params = params(subject.names(cluster), lifetime)?;
+        params.distinguished_name.push(DnType::CommonName, subject.to_string());
+        if let Some(name) = &terms.name {
+            params.distinguished_name.push(DnType::from_oid(&NAME_ATTRIBUTE), printable(name));
+        }
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.extended_key_usages =
+            vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
+        params.use_authority_key_identifier_extension = true;
+        Ok(params)
     }
 }
 
@@ -164,12 +225,13 @@ fn params(names: Vec<String>, valid: Duration) -> Result<CertificateParams, Erro
     Ok(params)
 }
 
-fn leaf(cluster: ClusterId, subject: Subject, valid: Duration) -> Result<CertificateParams, Error> {
-    let mut params = params(subject.names(cluster), valid)?;
-    params.distinguished_name.push(DnType::CommonName, subject.to_string());
-    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    params.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
-    params.use_authority_key_identifier_extension = true;
-    Ok(params)
+/// `name` as one printable line of at most [`MAX_NAME`] bytes. Different names stay different.
+fn printable(name: &str) -> String {
+    let escaped = name.escape_debug().to_string();
+    if escaped.len() <= MAX_NAME {
+        return escaped;
+    }
+    let suffix = format!("...{}", fingerprint(name.as_bytes()));
+    let kept = escaped.floor_char_boundary(MAX_NAME - suffix.len());
+    format!("{}{suffix}", &escaped[..kept])
 }

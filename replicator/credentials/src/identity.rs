@@ -4,7 +4,7 @@
 //! handshake lists the CAs that it trusts (RFC 8446, 4.2.4), and receives the newer certificate if
 //! its CA is listed. Nodes can therefore rotate in any order.
 
-use crate::ca::{SKEW, fingerprint};
+use crate::ca::{NAME_ATTRIBUTE, SKEW, fingerprint};
 use crate::error::Error;
 use crate::subject::{Subject, server_name};
 use core::ops::Range;
@@ -16,6 +16,7 @@ use rustls::client::{
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{
     ClientHello, ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier,
 };
@@ -40,15 +41,28 @@ const RENEWALS: u32 = 7;
 pub struct TlsIdentity {
     pub cluster: ClusterId,
     pub subject: Subject,
+    /// See [`crate::Terms::name`].
+    pub name: Option<String>,
     own_certificates: Arc<CertificateSet>,
+    pub(crate) client_verifier: Arc<dyn ClientCertVerifier>,
     pub(crate) server: Arc<ServerConfig>,
     pub(crate) client: Arc<ClientConfig>,
+}
+
+/// What the verified certificate of another process says.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peer {
+    pub subject: Subject,
+    /// See [`crate::Terms::name`].
+    pub name: Option<String>,
+    pub expires_at: SystemTime,
 }
 
 /// One certificate with its key and its CA.
 #[derive(Clone, Debug)]
 struct Certificate {
     key: Arc<CertifiedKey>,
+    name: Option<String>,
     /// The name of its CA, in DER.
     issuer: Vec<u8>,
     ca: String,
@@ -98,6 +112,7 @@ impl TlsIdentity {
         let ca = cas.first().ok_or_else(|| refuse("no CA"))?;
         let current = Certificate {
             key: Arc::new(CertifiedKey::from_der(vec![own.clone()], key, &provider())?),
+            name: name_in(&fields),
             issuer: fields.issuer().as_raw().to_vec(),
             ca: fingerprint(ca),
             trusted,
@@ -118,9 +133,10 @@ impl TlsIdentity {
         );
         let (own_certificates, trusted) = (Arc::new(own_certificates), Arc::new(trusted));
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trusted), provider());
+        let client_verifier = clients.build().map_err(refuse)?;
         let mut server = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
-            .with_client_cert_verifier(clients.build().map_err(refuse)?)
+            .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(own_certificates.clone());
         // Disable session resumption, so that a removed node cannot come back through an old
         // session.
@@ -141,7 +157,9 @@ impl TlsIdentity {
         Ok(Self {
             cluster,
             subject,
+            name: own_certificates.current.name.clone(),
             own_certificates,
+            client_verifier,
             server: Arc::new(server),
             client: Arc::new(client),
         })
@@ -252,9 +270,28 @@ impl TlsIdentity {
     /// already be verified.
     #[must_use]
     pub fn subject_of(&self, certificates: Option<&[CertificateDer<'_>]>) -> Option<Subject> {
-        let (cluster, subject) = named(&parse_x509_certificate(certificates?.first()?).ok()?.1)?;
-        (cluster == self.cluster).then_some(subject)
+        Some(self.peer(certificates?.first()?)?.subject)
     }
+
+    /// Reads a verified certificate, if it belongs to this cluster.
+    pub(crate) fn peer(&self, certificate: &CertificateDer<'_>) -> Option<Peer> {
+        let (_, fields) = parse_x509_certificate(certificate).ok()?;
+        let (cluster, subject) = named(&fields)?;
+        let peer = Peer { subject, name: name_in(&fields), expires_at: validity(&fields).end };
+        (cluster == self.cluster).then_some(peer)
+    }
+
+    /// The current certificate with its private key.
+    pub(crate) fn certified_key(&self) -> &CertifiedKey {
+        &self.own_certificates.current.key
+    }
+}
+
+fn name_in(certificate: &X509Certificate<'_>) -> Option<String> {
+    let attribute = certificate.subject().iter_attributes().find(|attribute| {
+        attribute.attr_type().iter().is_some_and(|arcs| arcs.eq(NAME_ATTRIBUTE))
+    })?;
+    attribute.as_str().ok().map(str::to_owned)
 }
 
 fn validity(certificate: &X509Certificate<'_>) -> Range<SystemTime> {

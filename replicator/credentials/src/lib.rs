@@ -9,8 +9,8 @@
 //! that they can be replaced atomically ([`Credentials::follow`]).
 //!
 //! Reading order: `subject`, `ca`, `identity` (the TLS configuration), `shared` and `file` (loading
-//! and reloading), `removed`, `renewal`. Clusters without Kubernetes also use `registrar`,
-//! `service` and `enrolment`.
+//! and reloading), `removed`, `renewal`, `mandate`. Clusters without Kubernetes also use
+//! `registrar`, `service` and `enrolment`.
 #![forbid(unsafe_code)]
 
 mod ca;
@@ -19,6 +19,7 @@ mod error;
 pub mod file;
 mod handshake_limit;
 mod identity;
+pub mod mandate;
 mod registrar;
 mod removed;
 pub mod renewal;
@@ -30,12 +31,12 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
-pub use ca::{CertificateAuthority, LIFETIME, REQUESTED_USAGES, Request};
+pub use ca::{CertificateAuthority, LIFETIME, REQUESTED_USAGES, Request, Terms};
 pub use error::Error;
 pub use handshake_limit::HandshakeLimit;
-pub use identity::TlsIdentity;
+pub use identity::{Peer, TlsIdentity};
 pub use registrar::{Registrar, Settings, Token};
 pub use removed::RemovedNodes;
 pub use shared::Credentials;
-pub use stream::{Stream, accept, connect, secure};
+pub use stream::{Stream, accept, connect, connect_unix, secure, starts_with_tls};
 pub use subject::{METRICS_NAME, Subject};

@@ -76,8 +76,11 @@ impl Token {
 
 /// A file of `tokens` or `members`.
 #[derive(Serialize, Deserialize)]
-struct Grant {
-    subject: Subject,
+pub(crate) struct Grant {
+    pub subject: Subject,
+    /// See [`crate::Terms::name`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     join_before: SystemTime,
 }
 
@@ -138,18 +141,34 @@ impl Registrar {
 
     /// Creates a join token for `subject` that can be used once within `valid`.
     pub fn token(&self, subject: Subject, valid: Duration) -> Result<Token, Error> {
-        self.enter(TOKENS, subject, valid)
+        self.named_token(subject, None, valid)
+    }
+
+    /// Like [`Self::token`], for certificates that carry `name`.
+    pub fn named_token(
+        &self,
+        subject: Subject,
+        name: Option<String>,
+        valid: Duration,
+    ) -> Result<Token, Error> {
+        self.enter(TOKENS, subject, name, valid)
     }
 
     /// Enrols `subject` directly, without a join token.
     pub(crate) fn member(&self, subject: Subject) -> Result<Token, Error> {
-        self.enter(MEMBERS, subject, Duration::ZERO)
+        self.enter(MEMBERS, subject, None, Duration::ZERO)
     }
 
-    fn enter(&self, kind: &str, subject: Subject, valid: Duration) -> Result<Token, Error> {
+    fn enter(
+        &self,
+        kind: &str,
+        subject: Subject,
+        name: Option<String>,
+        valid: Duration,
+    ) -> Result<Token, Error> {
         let Settings { cluster, address, .. } = self.settings()?;
         let (secret, service) = (secret::random()?, self.service()?.1);
-        let grant = Grant { subject, join_before: SystemTime::now() + valid };
+        let grant = Grant { subject, name, join_before: SystemTime::now() + valid };
         write_json(&self.entry(kind, &secret), &grant)?;
         Ok(Token { cluster, subject, address, service, secret })
     }
@@ -174,12 +193,12 @@ impl Registrar {
         Ok(revoked)
     }
 
-    /// Returns the subject that is enrolled with `secret`. An unknown secret is enrolled by
+    /// Returns the grant that is enrolled with `secret`. An unknown secret is enrolled by
     /// redeeming `token`, if that is unused.
-    pub(crate) fn admit(&self, secret: &str, token: Option<&str>) -> Result<Subject, Error> {
+    pub(crate) fn admit(&self, secret: &str, token: Option<&str>) -> Result<Grant, Error> {
         let member = self.entry(MEMBERS, secret);
         if let Some(grant) = grant(&member)? {
-            return Ok(grant.subject);
+            return Ok(grant);
         }
         let refuse = |why| {
             Error::Refused(format!("{why}: create a new token with `holdfast cluster token`"))
@@ -198,7 +217,7 @@ impl Registrar {
                 .and_then(|()| secret::sync_parent(&token, Ok(())))?,
         }
         tracing::info!(subject = %grant.subject, "join token redeemed");
-        Ok(grant.subject)
+        Ok(grant)
     }
 
     /// The key and the certificate of the service, in PEM.

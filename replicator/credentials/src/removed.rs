@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use types::NodeId;
 
-/// A set of removed nodes that only grows, shared by the threads of a process.
+/// The set of removed nodes, shared by the threads of a process.
 #[derive(Debug, Default)]
 pub struct RemovedNodes {
     version: AtomicU64,
@@ -18,9 +18,11 @@ impl RemovedNodes {
         self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stops accepting the certificate of `node`.
-    pub fn insert(&self, node: NodeId) {
-        if self.lock().insert(node) {
+    /// Stops accepting the certificates of exactly these nodes. Only a forced recovery undoes a removal.
+    pub fn replace(&self, removed: BTreeSet<NodeId>) {
+        let mut nodes = self.lock();
+        if *nodes != removed {
+            *nodes = removed;
             self.version.fetch_add(1, SeqCst);
         }
     }
@@ -30,7 +32,7 @@ impl RemovedNodes {
         self.lock().contains(&node)
     }
 
-    /// Increases with each new entry, which tells the caller to check its open connections again.
+    /// Increases with each change, which tells the caller to check its open connections again.
     /// Takes no lock.
     pub fn version(&self) -> u64 {
         self.version.load(SeqCst)

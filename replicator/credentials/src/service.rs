@@ -3,6 +3,7 @@
 //! A client of this service has no certificate yet, or an expired one. It verifies the server's
 //! certificate and then authenticates with a secret.
 
+use crate::ca::Terms;
 use crate::error::Error;
 use crate::handshake_limit::HandshakeLimit;
 use crate::identity::provider;
@@ -97,10 +98,13 @@ async fn exchange(
 }
 
 fn answer(registrar: &Registrar, message: &CaRequest) -> Result<String, Error> {
-    let subject = registrar.admit(&message.secret, message.token.as_deref())?;
+    let grant = registrar.admit(&message.secret, message.token.as_deref())?;
     let ca = registrar.ca()?;
+    let terms = Terms { name: grant.name, lifetime: None };
     match &message.request {
-        Some(request) => ca.sign(registrar.settings()?.cluster, subject, request),
+        Some(request) => {
+            ca.sign_with(registrar.settings()?.cluster, grant.subject, request, &terms)
+        }
         None => Ok(ca.fingerprint().to_owned()),
     }
 }

@@ -3,7 +3,7 @@
 use core::fmt;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, NodeId, VolumeId};
+use types::{ClusterId, GroupSnapshotId, NodeId, VolumeId};
 
 /// The domain of all names. `.internal` cannot be registered publicly.
 const DOMAIN: &str = "holdfast.internal";
@@ -19,7 +19,7 @@ pub const METRICS_NAME: &str = "metrics.holdfast.internal";
 pub enum Subject {
     /// A node: its replicator, and root on that machine.
     Node(NodeId),
-    /// The CSI controller, and `holdfast-controller` with its web UI and metrics.
+    /// The CSI controller, and the backup controller.
     Controller,
     /// The failover controller.
     Failover,
@@ -29,8 +29,14 @@ pub enum Subject {
     Administrator,
     /// A user or program with read-only access.
     Observer,
-    /// The data mover of a backup. It may only read snapshots.
+    /// A user of the web UI's actions, who can neither read nor delete a volume.
+    Operator,
+    /// The server of the webhooks, the web UI and the metrics. It has read-only access.
+    Web,
+    /// A data mover outside Kubernetes. It may only read snapshots.
     Mover,
+    /// The data mover of one backup. It may only read the snapshots of this group.
+    GroupMover(GroupSnapshotId),
     /// The data mover of a restore. It may only write this volume, until that is complete.
     Restorer(VolumeId),
 }
@@ -44,14 +50,18 @@ impl fmt::Display for Subject {
             Self::Scraper => f.write_str("a metrics scraper"),
             Self::Administrator => f.write_str("an administrator"),
             Self::Observer => f.write_str("an observer"),
+            Self::Operator => f.write_str("an operator"),
+            Self::Web => f.write_str("the web server"),
             Self::Mover => f.write_str("a data mover"),
+            Self::GroupMover(group) => write!(f, "the backup of {group}"),
             Self::Restorer(volume) => write!(f, "the restore of {volume}"),
         }
     }
 }
 
 impl Subject {
-    /// The DNS names in its certificate.
+    /// The DNS names in its certificate. The first that a node can parse decides, so a role that release
+    /// 0.3.0 does not know is followed by the nearest one that it does.
     #[must_use]
     pub fn names(self, cluster: ClusterId) -> Vec<String> {
         let labels = match self {
@@ -61,11 +71,18 @@ impl Subject {
             Self::Scraper => vec!["scraper".to_owned()],
             Self::Administrator => vec!["administrator".to_owned()],
             Self::Observer => vec!["observer".to_owned()],
+            Self::Operator => vec!["operator".to_owned(), "controller".to_owned()],
+            Self::Web => vec!["web".to_owned(), "observer".to_owned()],
             Self::Mover => vec!["mover".to_owned()],
+            Self::GroupMover(group) => vec![format!("mover-{group}"), "mover".to_owned()],
             Self::Restorer(volume) => vec![format!("restorer-{volume}")],
         };
         let names = labels.into_iter().map(|label| format!("{label}.{cluster}.{DOMAIN}"));
-        names.chain((self == Self::Controller).then(|| METRICS_NAME.to_owned())).collect()
+        let mut names = Vec::from_iter(names);
+        if matches!(self, Self::Controller | Self::Web) {
+            names.push(METRICS_NAME.to_owned());
+        }
+        names
     }
 
     /// Parses the cluster and the subject from the DNS names of a certificate.
@@ -79,7 +96,12 @@ impl Subject {
                 "scraper" => Self::Scraper,
                 "administrator" => Self::Administrator,
                 "observer" => Self::Observer,
+                "operator" => Self::Operator,
+                "web" => Self::Web,
                 "mover" => Self::Mover,
+                _ if let Some(group) = label.strip_prefix("mover-") => {
+                    Self::GroupMover(group.parse().ok()?)
+                }
                 _ if let Some(volume) = label.strip_prefix("restorer-") => {
                     Self::Restorer(volume.parse().ok()?)
                 }

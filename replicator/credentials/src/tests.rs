@@ -52,7 +52,7 @@ async fn handshake_authenticates_both_sides() {
         for _ in 0..6 {
             let (stream, _) = listener.accept().await.unwrap();
             match accept(&server, stream).await {
-                Ok((mut stream, subject)) => {
+                Ok((mut stream, Peer { subject, .. })) => {
                     seen.push(Some(subject));
                     let _ = stream.write_all(b"hello").await;
                 }
@@ -123,7 +123,7 @@ async fn meet(client: Option<&Credentials>, server: &Credentials) -> Option<Subj
     };
     let called = async { accept(server, listener.accept().await?.0).await };
     let (calling, called) = tokio::join!(calling, called);
-    calling.and(called).ok().map(|(_, subject)| subject)
+    calling.and(called).ok().map(|(_, peer)| peer.subject)
 }
 
 #[tokio::test]
@@ -230,4 +230,65 @@ async fn credentials_are_replaced_after_expiry_or_loss_of_the_ca() {
     let joined = file::read(&path).unwrap();
     assert_ne!(joined.ca(), renewed.ca());
     assert!(meet(Some(&Credentials::fixed(renewed)), &Credentials::fixed(joined)).await.is_some());
+}
+
+#[test]
+fn a_new_role_is_followed_by_one_that_the_previous_release_knows() {
+    for (subject, former) in [
+        (Subject::Web, Subject::Observer),
+        (Subject::Operator, Subject::Controller),
+        (Subject::GroupMover(types::GroupSnapshotId::default()), Subject::Mover),
+    ] {
+        let names = subject.names(cluster(1));
+        let names = names.iter().map(String::as_str);
+        assert_eq!(Subject::named(names.clone()), Some((cluster(1), subject)));
+        assert_eq!(Subject::named(names.skip(1)), Some((cluster(1), former)));
+    }
+}
+
+fn administrator(ca: &CertificateAuthority, name: &str) -> TlsIdentity {
+    let terms = Terms { name: Some(name.to_owned()), lifetime: Some(HOUR) };
+    TlsIdentity::parse(&ca.issue_with(cluster(1), Subject::Administrator, &terms).unwrap()).unwrap()
+}
+
+#[test]
+fn a_certificate_carries_any_name_as_one_bounded_line() {
+    let ca = CertificateAuthority::new(cluster(1)).unwrap();
+    let carried = |name: &str| administrator(&ca, name).name.unwrap();
+    for name in ["https://sso.example/#zoë@example.com", "system:admin", &"n".repeat(253)] {
+        assert_eq!(carried(name), name);
+    }
+    assert_eq!(carried("two\nlines"), r"two\nlines");
+    let long = carried(&"€".repeat(200));
+    assert!(long.len() <= 253);
+    assert_ne!(long, carried(&"€".repeat(201)));
+    assert!(administrator(&ca, "ada").expires_at() <= SystemTime::now() + HOUR);
+}
+
+#[test]
+fn a_mandate_proves_one_statement_of_a_user_of_this_cluster() {
+    let ca = CertificateAuthority::new(cluster(1)).unwrap();
+    let leader = TlsIdentity::parse(&ca.issue(cluster(1), ONE).unwrap()).unwrap();
+    let signed = mandate::sign(&administrator(&ca, "ada"), "adopt 1").unwrap();
+    assert_eq!(mandate::verify(&leader, "adopt 1", &signed).unwrap().name.unwrap(), "ada");
+    assert_eq!(mandate::verify(&leader, "adopt 2", &signed), None);
+
+    let other_ca = CertificateAuthority::new(cluster(1)).unwrap();
+    let foreign = mandate::sign(&administrator(&other_ca, "ada"), "adopt 1").unwrap();
+    let (certificate, _) = signed.split_once('.').unwrap();
+    let (_, other_signature) = foreign.split_once('.').unwrap();
+    for invalid in [&foreign, &format!("{certificate}.{other_signature}"), "", ".", "€.0"] {
+        assert_eq!(mandate::verify(&leader, "adopt 1", invalid), None);
+    }
+}
+
+#[tokio::test]
+async fn a_removed_node_is_not_accepted_as_a_server() {
+    let ca = CertificateAuthority::new(cluster(1)).unwrap();
+    let client = credentials(&ca.issue(cluster(1), ONE).unwrap());
+    let server = credentials(&ca.issue(cluster(1), Subject::Node(NodeId(2))).unwrap());
+    for (removed, expected) in [(2, None), (3, Some(ONE))] {
+        client.removed_nodes().replace([NodeId(removed)].into());
+        assert_eq!(meet(Some(&client), &server).await, expected);
+    }
 }

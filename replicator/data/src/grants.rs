@@ -30,6 +30,8 @@ pub enum Verdict {
     Superseded(Epoch),
     /// The session's node was never granted that epoch.
     NotGranted,
+    /// The session's node is not a member, or may not read this volume's snapshots.
+    NotPermitted,
 }
 
 impl Verdict {

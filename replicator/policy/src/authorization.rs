@@ -1,5 +1,6 @@
 //! Authorizes nodes: which node may propose a command, and which may use an epoch at a replica. A
-//! node may only act on its own behalf (docs/decisions/0037-node-authorization.md).
+//! node may only act on its own behalf (docs/decisions/0037-node-authorization.md), and has no
+//! administrative commands (docs/decisions/0107-nodes-are-not-administrators.md).
 //!
 //! These checks only refuse additional requests. Keeping two writers apart is the job of the seal
 //! (R3), and must never depend on this module.
@@ -9,14 +10,18 @@ mod tests;
 
 use crate::fence::fence_instance;
 use core::cmp::Ordering;
-use metadata::{Attachment, Command, State};
-use types::{EngineInstance, Epoch, NodeId, VolumeId};
+use metadata::{Attachment, ClusterVersion, Command, FailoverStep, Lifecycle, State};
+use types::{EngineInstance, Epoch, NodeId, SnapshotId, VolumeId};
 
 /// Why the leader refuses to propose a command for another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Denial {
     /// Only the leader itself may issue this command.
     LeaderOnly,
+    /// The command is for an administrator or a controller, whose call the leader itself must serve.
+    Administrative,
+    /// The node must show that an administrator has asked it for this command.
+    NeedsMandate,
     /// The command concerns the attachment or the pool of this other node.
     BelongsTo(NodeId),
     /// The epoch has not been granted yet, and may belong to another node by the time the command
@@ -25,6 +30,28 @@ pub enum Denial {
     /// Probably a delayed but honest report from a node that used to have the volume attached. The
     /// engine of the current epoch detects failures itself.
     Late { volume: VolumeId, current: Epoch },
+}
+
+/// Whether members still have an administrator's rights. Release 0.3.0 needs them, because its CLI uses a
+/// node's certificate. The empty state of a node that has lost its log grants nothing.
+#[must_use]
+pub fn nodes_are_administrators(state: &State) -> bool {
+    state.version < ClusterVersion::INTEGRITY && !state.nodes.is_empty()
+}
+
+/// Whether `node` has joined and was not removed. An initial voter has no record before its first heartbeat.
+#[must_use]
+pub fn is_member(state: &State, node: NodeId) -> bool {
+    state.nodes.contains_key(&node) || state.membership.contains(node)
+}
+
+/// Whether `node` has a replica of `volume` or has it attached, and so sees its data in any case.
+#[must_use]
+pub fn has_data_of(state: &State, node: NodeId, volume: VolumeId) -> bool {
+    state.volumes.get(&volume).is_some_and(|record| {
+        record.attachment.attached_node() == Some(node)
+            || record.replicas.values().any(|replica| replica.node == node)
+    })
 }
 
 /// Checks whether `proposer`, which is not the leader, may have `command` proposed. A denial is
@@ -41,6 +68,16 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
             Ordering::Greater => Some(Denial::NotGranted(*epoch)),
         }
     };
+    let restricted = |denial| (!nodes_are_administrators(state)).then_some(denial);
+    // For commands without an epoch, which an honest node may send just after it has lost the volume.
+    let late_unless_attached = |volume: &VolumeId| {
+        let record = state.volumes.get(volume)?;
+        if record.attachment.attached_node() == Some(proposer) {
+            return None;
+        }
+        restricted(Denial::Late { volume: *volume, current: record.epoch })
+    };
+    // There is no wildcard, so that each new command needs a decision.
     match command {
         Command::RegisterNode(_)
         | Command::NodeUp { .. }
@@ -71,11 +108,16 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::ReplicaResized { replica, .. }
         | Command::ReplicaDeleted { replica }
         | Command::SnapshotDropped { replica, .. } => only(state.replica(*replica)?.1.node),
-        Command::SalvageVolume { from: found, .. } | Command::ReplicaAhead { found, .. } => {
-            only(state.replica(found.replica)?.1.node)
+        Command::ReplicaAhead { found, .. } => only(state.replica(found.replica)?.1.node),
+        Command::SalvageVolume { from, .. } => {
+            let foreign = state.replica(from.replica).and_then(|(_, replica)| only(replica.node));
+            foreign.or(restricted(Denial::NeedsMandate))
         }
         Command::RemovePool { at } => only(at.node),
-        Command::AdoptReplica(adoption) => only(adoption.node),
+        Command::AdoptReplica(adoption) => only(adoption.node).or(restricted(Denial::NeedsMandate)),
+        Command::AdoptSnapshot(_) | Command::DeleteOrphanSnapshot { .. } => {
+            restricted(Denial::NeedsMandate)
+        }
         // If the volume is not attached, any node may report this: the attach that found the
         // failure may have been aborted since.
         Command::ReplicaFailed { replica, .. } | Command::ReplicaRolledBack { replica, .. } => {
@@ -83,8 +125,48 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
             (proposer != replica.node && proposer != record.attachment.attached_node()?)
                 .then_some(Denial::Late { volume: record.volume, current: record.epoch })
         }
-        // Root on any node may request the remaining commands through the CLI.
-        _ => None,
+        Command::SetKey { volume, key } => {
+            // The first key must be stored before the first attach. It cannot replace another.
+            let is_first = key.generation == 1
+                && state.volumes.get(volume)?.lifecycle != Lifecycle::Populating;
+            if is_first { None } else { late_unless_attached(volume) }
+        }
+        // A node with a replica finds lost blocks when it serves a backup.
+        Command::RecordLoss { volume, .. } if has_data_of(state, proposer, *volume) => None,
+        Command::RecordLoss { volume, .. }
+        | Command::RecordComparison { volume, .. }
+        | Command::AcceptLoss { volume, .. } => late_unless_attached(volume),
+        Command::RecordFailover {
+            node,
+            step: FailoverStep::Attached | FailoverStep::Written,
+            ..
+        } if *node == proposer => None,
+        // The first step of attaching a volume whose node is down. Applying refuses it for any other.
+        Command::Fence { .. } => None,
+        // The leader marks the message as the proposer's.
+        Command::RecordAction { .. } => None,
+        // The no-op with which a node catches up.
+        Command::AbortSnapshot { snapshot } if *snapshot == SnapshotId::default() => None,
+        Command::AddNode { .. }
+        | Command::RemoveNode { .. }
+        | Command::AbandonReplicas { .. }
+        | Command::SetPoolMode { .. }
+        | Command::CreateVolume { .. }
+        | Command::ModifyVolume { .. }
+        | Command::LimitVolume { .. }
+        | Command::RestrictVolume { .. }
+        | Command::ExpandBegin { .. }
+        | Command::DeleteVolume { .. }
+        | Command::MoveReplica { .. }
+        | Command::BindVolume { .. }
+        | Command::BindSnapshot { .. }
+        | Command::CreateSnapshot { .. }
+        | Command::AbortSnapshot { .. }
+        | Command::DeleteSnapshot { .. }
+        | Command::CommitGroup { .. }
+        | Command::DeleteGroup { .. }
+        | Command::RecordBackup { .. }
+        | Command::RecordFailover { .. } => restricted(Denial::Administrative),
     }
 }
 

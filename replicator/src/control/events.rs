@@ -63,6 +63,16 @@ impl Events {
         }
     }
 
+    /// Whether an event of the last minute has this message.
+    #[must_use]
+    pub fn has_recent(&self, message: &str) -> bool {
+        let since = hostio::clock::unix_time().saturating_sub(REFUSAL_INTERVAL);
+        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        log.events
+            .iter()
+            .any(|event| Duration::from_millis(event.unix_ms) >= since && event.message == message)
+    }
+
     /// Like [`Self::local`], with an explicit time.
     pub fn local_at(
         &self,

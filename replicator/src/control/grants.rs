@@ -1,12 +1,13 @@
-//! Tells the data thread whether Raft has granted a session's epoch. The rules are in
-//! [`policy::authorization`].
+//! Tells the data thread whether Raft has granted a session's epoch, and whether its node may read
+//! snapshots. The rules are in [`policy::authorization`].
 
+use super::members;
 use super::node::Node;
 use crate::meta::MetaHandle;
 use core::net::SocketAddr;
 use core::time::Duration;
 use data::{Grants, Verdict};
-use policy::authorization::{Claim, ClaimStatus, check_claim};
+use policy::authorization::{Claim, ClaimStatus, check_claim, has_data_of, is_member};
 use std::sync::Arc;
 use tokio::time::{sleep, timeout};
 use wire::{Hello, Role};
@@ -22,25 +23,56 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Grants for MetaHandle {
     fn judge(&self, hello: &Hello) -> Verdict {
-        let sealer = match hello.role {
-            Role::Reader => return Verdict::Admit,
-            Role::Sealer => Some(hello.instance),
-            Role::Engine => None,
-        };
-        let claim =
-            Claim { node: hello.process.node, volume: hello.volume, epoch: hello.epoch, sealer };
-        match check_claim(&self.state(), self.raft_status().leader, &claim) {
-            ClaimStatus::Granted => Verdict::Admit,
-            ClaimStatus::Superseded(current) => Verdict::Superseded(current),
-            ClaimStatus::Foreign => Verdict::NotGranted,
-            ClaimStatus::Plausible => Verdict::AdmitForNow,
-            ClaimStatus::Doubtful => Verdict::Hold,
+        if is_permitted(self, hello) { judge_epoch(self, hello) } else { Verdict::Hold }
+    }
+}
+
+/// Whether the local state shows that the session's node may have its role. A reader needs no epoch, so only the
+/// nodes that serve exports and backups may be one.
+fn is_permitted(meta: &MetaHandle, hello: &Hello) -> bool {
+    let node = hello.process.node;
+    let state = meta.state();
+    match hello.role {
+        Role::Reader => {
+            meta.raft_status().leader == Some(node) || has_data_of(&state, node, hello.volume)
         }
+        Role::Sealer | Role::Engine => is_member(&state, node),
+    }
+}
+
+/// Whether the leader permits a session that the local state does not. Without an answer it is refused, and
+/// its node tries again.
+async fn leader_permits(node: &Node, hello: &Hello) -> bool {
+    let other = hello.process.node;
+    members::ask_leader(node).await.is_some_and(|members| match hello.role {
+        Role::Reader => members.leader == other,
+        Role::Sealer | Role::Engine => members.nodes.contains(&other),
+    })
+}
+
+fn judge_epoch(meta: &MetaHandle, hello: &Hello) -> Verdict {
+    let sealer = match hello.role {
+        Role::Reader => return Verdict::Admit,
+        Role::Sealer => Some(hello.instance),
+        Role::Engine => None,
+    };
+    let claim =
+        Claim { node: hello.process.node, volume: hello.volume, epoch: hello.epoch, sealer };
+    match check_claim(&meta.state(), meta.raft_status().leader, &claim) {
+        ClaimStatus::Granted => Verdict::Admit,
+        ClaimStatus::Superseded(current) => Verdict::Superseded(current),
+        ClaimStatus::Foreign => Verdict::NotGranted,
+        ClaimStatus::Plausible => Verdict::AdmitForNow,
+        ClaimStatus::Doubtful => Verdict::Hold,
     }
 }
 
 /// Answers [`data::DataEvent::Unconfirmed`].
 pub(super) async fn confirm(node: Arc<Node>, connection: (SocketAddr, u32), hello: Hello) {
+    if !is_permitted(&node.meta, &hello) && !leader_permits(&node, &hello).await {
+        node.data.apply_verdict(connection, hello, Verdict::NotPermitted);
+        return;
+    }
     let mut found = core::pin::pin!(resolve(&node, &hello));
     let verdict = match timeout(HOLD_TIMEOUT, &mut found).await {
         Ok(verdict) => verdict,
@@ -55,8 +87,9 @@ pub(super) async fn confirm(node: Arc<Node>, connection: (SocketAddr, u32), hell
 
 async fn resolve(node: &Node, hello: &Hello) -> Verdict {
     let mut applied = node.meta.watch();
-    let arrived =
-        async { while !node.meta.judge(hello).is_final() && applied.changed().await.is_ok() {} };
+    let arrived = async {
+        while !judge_epoch(&node.meta, hello).is_final() && applied.changed().await.is_ok() {}
+    };
     let asked = async {
         sleep(QUERY_DELAY).await;
         node.proposer.catch_up(QUERY_TIMEOUT).await.is_ok()
@@ -65,7 +98,7 @@ async fn resolve(node: &Node, hello: &Hello) -> Verdict {
         () = arrived => false,
         current = asked => current,
     };
-    match node.meta.judge(hello) {
+    match judge_epoch(&node.meta, hello) {
         verdict if verdict.is_final() => verdict,
         // A grant commits before its first session (R2, R7). For a deleted volume, the store
         // decides.

@@ -26,6 +26,20 @@ pub(super) async fn unlock(
     volume: VolumeId,
     given: Passphrases,
 ) -> Result<DataKey, Status> {
+    let (key, rewrapped) = unlock_for_attach(node, volume, given).await?;
+    if let Some(rewrapped) = rewrapped {
+        store(node, volume, rewrapped).await?;
+    }
+    Ok(key)
+}
+
+/// Like [`unlock`], but after a change of passphrase it returns the new wrapped key. The caller must [`store`]
+/// that once it has attached the volume, because no other node may replace a key.
+pub(super) async fn unlock_for_attach(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    given: Passphrases,
+) -> Result<(DataKey, Option<WrappedKey>), Status> {
     // A stale state would accept a passphrase that has been replaced.
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
@@ -40,14 +54,23 @@ pub(super) async fn unlock(
     };
     let opened = tokio::task::spawn_blocking(move || open(&stored, given)).await;
     let opened = opened.map_err(|_| Status::internal("unwrapping the key ended unexpectedly"))?;
-    let (key, wrapped) = opened.map_err(|error| key_status(volume, error))?;
-    if let Some(key) = wrapped {
-        // Committed before anything is written with it.
-        node.proposer.propose(Command::SetKey { volume, key }, COMMAND_TIMEOUT).await?;
-    }
+    let (key, mut wrapped) = opened.map_err(|error| key_status(volume, error))?;
     // The pools must have the key before any data (R30), also if an earlier call was interrupted.
-    catalog::sync_pools_of(node, volume).await?;
-    Ok(key)
+    match wrapped.take_if(|wrapped| wrapped.generation == 1) {
+        Some(first) => store(node, volume, first).await?,
+        None => catalog::sync_pools_of(node, volume).await?,
+    }
+    Ok((key, wrapped))
+}
+
+/// Stores `key` in Raft and in the volume's pools.
+pub(super) async fn store(
+    node: &Arc<Node>,
+    volume: VolumeId,
+    key: WrappedKey,
+) -> Result<(), Status> {
+    node.proposer.propose(Command::SetKey { volume, key }, COMMAND_TIMEOUT).await?;
+    catalog::sync_pools_of(node, volume).await
 }
 
 /// Like [`unlock`], but changes nothing. Returns `None` if the volume is not encrypted.

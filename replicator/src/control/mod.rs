@@ -3,10 +3,13 @@
 //! It makes no decision that belongs to Raft and touches volume data only to export and import
 //! images. It proposes commands, watches the applied state, and instructs the data thread.
 
+mod approvals;
 mod attach;
 mod attachments;
+mod audit;
 mod authorization;
 mod barriers;
+mod caller;
 mod catalog;
 mod convert;
 mod damage;
@@ -30,6 +33,7 @@ mod jobs;
 mod keys;
 mod leader;
 mod leader_transfer;
+mod members;
 mod membership;
 mod new_cluster;
 mod node;
@@ -38,6 +42,7 @@ mod notices;
 mod orphans;
 mod path_check;
 mod peer;
+mod permissions;
 mod pool_features;
 mod pool_growth;
 mod pool_service;
@@ -248,6 +253,7 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         ),
         transport,
         identities: Identities::new(&config, credentials.clone()),
+        approvals: approvals::Approvals::default(),
         heartbeats: Heartbeats::default(),
         jobs: job_reports::JobReports::default(),
         volume_space: volume_space::VolumeSpaces::default(),
@@ -342,7 +348,11 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
         ended(draining.clone()),
     );
     let serve_unix = router(&node).serve_with_incoming_shutdown(
-        ReceiverStream::new(server::accept(unix)),
+        ReceiverStream::new(server::accept(server::UnixEndpoint {
+            listener: unix,
+            credentials: node.credentials.clone(),
+            node: node.config.node,
+        })),
         ended(draining.clone()),
     );
     let serving = async { tokio::try_join!(serve_tcp, serve_unix).map(drop) };

@@ -1,6 +1,7 @@
 //! The state that the control plane's tasks and services share. Its components do not depend on
 //! this struct.
 
+use super::approvals::Approvals;
 use super::attachments::Attachments;
 use super::barriers::Coordinator;
 use super::device::{FdStoreLink, Frontend, Host};
@@ -22,7 +23,7 @@ use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
-use credentials::Credentials;
+use credentials::{Credentials, Subject, mandate};
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
 use metadata::{Location, NewReplica, NodeInfo};
@@ -43,6 +44,7 @@ pub struct Node {
     pub(super) proposer: Proposer,
     pub(super) transport: Transport,
     pub(super) identities: Identities,
+    pub(super) approvals: Approvals,
     pub(super) heartbeats: Heartbeats,
     pub(super) jobs: JobReports,
     pub(super) volume_space: volume_space::VolumeSpaces,
@@ -84,6 +86,13 @@ impl Node {
                 "{here} and {other} were recovered separately; see `holdfast status`"
             )))
         })
+    }
+
+    /// Whether `signed` is an administrator's mandate for `statement` ([`client::mandate`]).
+    pub(super) fn is_mandated(&self, statement: &str, signed: &str) -> bool {
+        let identity = self.credentials.as_ref().and_then(Credentials::current);
+        let signer = identity.and_then(|own| mandate::verify(&own, statement, signed));
+        signer.is_some_and(|signer| signer.subject == Subject::Administrator)
     }
 
     /// The kernel device that this node chose.

@@ -3,6 +3,7 @@
 use super::catalog;
 use super::disks::Disk;
 use super::node::Node;
+use super::propose::Proposer;
 use super::status::{data_status, invalid, refused_status};
 use client::api::{self, AdoptOrphanRequest, Notice};
 use core::time::Duration;
@@ -97,9 +98,10 @@ fn not_found(node: &Node, id: &str) -> Status {
     Status::not_found(ErrorCode::NotFound.tag(message))
 }
 
-/// Adopts an orphan for `user`, and returns the name of the new volume or snapshot.
+/// Adopts an orphan for `user`, whose mandate `proposer` carries. Returns the name of the new volume or snapshot.
 pub(super) async fn adopt(
     node: &Arc<Node>,
+    proposer: &Proposer,
     request: AdoptOrphanRequest,
     user: &str,
 ) -> Result<String, Status> {
@@ -137,12 +139,17 @@ pub(super) async fn adopt(
         let done = disk.data.admin(Admin::ReassignReplica { replica, volume }).await;
         done.map_err(|error| data_status("reassigning the replica", &error))?;
     }
-    node.proposer.propose(command, COMMAND_TIMEOUT).await?;
+    proposer.propose(command, COMMAND_TIMEOUT).await?;
     finish(node, disk).await.map(|()| name)
 }
 
-/// Deletes an orphan for `user`.
-pub(super) async fn delete(node: &Arc<Node>, id: &str, user: &str) -> Result<(), Status> {
+/// Deletes an orphan for `user`, whose mandate `proposer` carries.
+pub(super) async fn delete(
+    node: &Arc<Node>,
+    proposer: &Proposer,
+    id: &str,
+    user: &str,
+) -> Result<(), Status> {
     let disk = &locate(node, id).await?;
     let _operation = disk.orphan_operation.lock().await;
     let orphan = get(node, disk, id).await?;
@@ -150,7 +157,7 @@ pub(super) async fn delete(node: &Arc<Node>, id: &str, user: &str) -> Result<(),
     let (volume, replica) = (orphan.replica.volume, orphan.replica.replica);
     if let Some(snapshot) = orphan.snapshot {
         let command = Command::DeleteOrphanSnapshot { volume, snapshot };
-        node.proposer.propose(command, COMMAND_TIMEOUT).await?;
+        proposer.propose(command, COMMAND_TIMEOUT).await?;
     } else {
         let done = disk.data.admin(Admin::DeleteReplica { replica }).await;
         done.map_err(|error| data_status("deleting the replica", &error))?;

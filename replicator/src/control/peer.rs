@@ -1,9 +1,9 @@
 //! The Peer service: Raft messages, heartbeats and commands from the other nodes.
 
-use super::authorization::Caller;
+use super::caller::Caller;
 use super::node::Node;
-use super::status::{invalid, not_leader, propose_status};
-use super::{attach, job_reports, recovery};
+use super::status::{denied, invalid, not_leader, propose_status};
+use super::{attach, audit, job_reports, members, recovery};
 use crate::meta::MetaHandle;
 use client::api::peer_server::Peer;
 use client::api::{
@@ -13,11 +13,10 @@ use client::api::{
     RaftResponse, RebuildOfflineRequest, RebuildOfflineResponse, RejoinRequest, RejoinResponse,
     TakeSnapshotRequest, TakeSnapshotResponse, YieldVolumeRequest, YieldVolumeResponse,
 };
-use client::{CLUSTER, GENERATION, SENDER};
+use client::{CLUSTER, GENERATION, SENDER, mandate};
 use core::net::SocketAddr;
 use core::str::FromStr;
 use core::time::Duration;
-use credentials::Subject;
 use engine::Barrier;
 use metadata::{Command, NodeInfo, ProposeError, Refused, State};
 use policy::authorization::{Denial, denial};
@@ -25,11 +24,14 @@ use policy::jobs::Reporter;
 use policy::upgrade::Digest;
 use policy::usage::Report;
 use std::sync::Arc;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ClusterId, ErrorCode, NodeId};
+use types::{ClusterId, ErrorCode, NodeId, SnapshotId};
 
 /// Longest grace period for a restarting node.
 const MAX_RESTART_GRACE: Duration = Duration::from_secs(60);
+/// How often the sender of a Raft stream is checked again. It may have been accepted for lack of a leader.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Serves [`Peer`].
 pub(super) struct PeerService(pub(super) Arc<Node>);
@@ -44,20 +46,40 @@ impl PeerService {
     }
 
     /// A node must not report, vote or propose on behalf of another node.
-    fn speaks_for(&self, caller: Caller, node: NodeId) -> Result<(), Status> {
-        match caller {
-            Caller::Known(subject) if !caller.speaks_for(node) => {
-                Err(self.deny(subject, "speak for another node", &format!("node {node}")))
-            }
-            _ => Ok(()),
+    fn speaks_for(&self, caller: &Caller, node: NodeId) -> Result<(), Status> {
+        if caller.speaks_for(node) {
+            return Ok(());
         }
+        Err(self.deny(caller, "speak for another node", &format!("node {node}")))
+    }
+
+    /// Fails unless `caller` is the leader, which alone assigns work to other nodes.
+    async fn check_leader(&self, caller: Caller) -> Result<(), Status> {
+        match caller.node() {
+            Some(node) => members::check_leader(&self.0, node).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Whether `signed` is an administrator's mandate for `command`.
+    fn is_mandated(&self, command: &Command, signed: &str) -> bool {
+        let statement = match command {
+            Command::SalvageVolume { from, isr_version, .. } => {
+                mandate::salvage(from.replica, isr_version.0)
+            }
+            Command::AdoptReplica(adoption) => mandate::adoption(adoption.found.replica),
+            Command::AdoptSnapshot(record) => mandate::adoption(record.snapshot),
+            Command::DeleteOrphanSnapshot { snapshot, .. } => mandate::deletion(snapshot),
+            _ => return false,
+        };
+        self.0.is_mandated(&statement, signed)
     }
 
     /// Publishes a notice and returns the error. `detail` goes only to the caller, which controls
     /// it and could otherwise create any number of distinct notices.
-    fn deny(&self, subject: Subject, what: &str, detail: &str) -> Status {
-        let message = format!("{subject} may not {what}");
-        let refused = Status::permission_denied(format!("{message}, here {detail}"));
+    fn deny(&self, caller: &Caller, what: &str, detail: &str) -> Status {
+        let message = format!("{caller} may not {what}");
+        let refused = denied(format!("{message}, here {detail}"));
         let reason = "Impersonation".into();
         self.0.events.report(Notice { reason, message, warning: true, ..Notice::default() });
         refused
@@ -67,10 +89,11 @@ impl PeerService {
     /// the applied index and the refusal, so that it need not enter the log.
     async fn authorize(
         &self,
-        caller: Caller,
+        caller: &Caller,
         command: &Command,
+        mandate: &str,
     ) -> Result<Option<(u64, Refused)>, Status> {
-        let Caller::Known(subject @ Subject::Node(proposer)) = caller else { return Ok(None) };
+        let Some(proposer) = caller.node() else { return Ok(None) };
         if denial(&self.0.meta.state(), proposer, command).is_none() {
             return Ok(None);
         }
@@ -84,12 +107,19 @@ impl PeerService {
             Some(Denial::LeaderOnly) => {
                 ("decide for the leader", format!("node {}", self.0.config.node))
             }
+            Some(Denial::NeedsMandate) if self.is_mandated(command, mandate) => return Ok(None),
+            Some(Denial::NeedsMandate) => {
+                ("act for an administrator", "without a valid mandate".to_owned())
+            }
+            Some(Denial::Administrative) => {
+                ("act for an administrator", "by a proposal".to_owned())
+            }
             Some(Denial::BelongsTo(node)) => ("speak for another node", format!("node {node}")),
             Some(Denial::NotGranted(epoch)) => {
                 ("use an epoch that was not granted", epoch.to_string())
             }
         };
-        Err(self.deny(subject, what, &detail))
+        Err(self.deny(caller, what, &detail))
     }
 
     /// Sends this node's Raft messages for `node` to `address` from now on, unless the caller is a
@@ -145,21 +175,26 @@ impl Peer for PeerService {
     ) -> Result<Response<RaftResponse>, Status> {
         let cluster = request.metadata().get(CLUSTER).and_then(|value| value.to_str().ok());
         self.same_cluster(cluster.unwrap_or_default())?;
-        let caller = caller(&request);
+        let caller = Caller::of(&request);
         let mut messages = request.into_inner();
+        let mut checked = Instant::now();
         while let Some(RaftMessage { from, message, from_address }) = messages.message().await? {
             let from = NodeId(from);
             if from.0 == 0 || from == self.0.config.node {
                 return Err(invalid("from", from, "the id of another node"));
             }
-            self.speaks_for(caller, from)?;
+            self.speaks_for(&caller, from)?;
             // The stream may be older than the removal.
             check_not_removed(&self.0.meta.state(), from)?;
+            if caller.node().is_some() && checked.elapsed() >= MEMBER_CHECK_INTERVAL {
+                members::check_member(&self.0, from).await?;
+                checked = Instant::now();
+            }
             // The sender's record can only be updated once there is a leader.
             self.locate(from, &from_address).await?;
             // Raft trusts the sender that is named inside the message.
             if let Some(inside) = metadata::sender_of(&message) {
-                self.speaks_for(caller, inside)?;
+                self.speaks_for(&caller, inside)?;
             }
             self.0.meta.receive(from, message);
         }
@@ -170,9 +205,9 @@ impl Peer for PeerService {
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatResponse>, Status> {
-        let caller = caller(&request);
+        let caller = Caller::of(&request);
         let request = request.into_inner();
-        self.speaks_for(caller, NodeId(request.node))?;
+        self.speaks_for(&caller, NodeId(request.node))?;
         self.same_cluster(&request.cluster_id)?;
         // A leader whose disk has stalled may or may not have a successor. It records the heartbeat,
         // and then sends the caller on.
@@ -188,6 +223,7 @@ impl Peer for PeerService {
         let known_space = request.space_version;
         let jobs = job_reports::parse(&request.jobs);
         let (info, usage) = parse_heartbeat(request)?;
+        caller.check_node_name(&info.name)?;
         let node = info.node;
         check_not_removed(&self.0.meta.state(), node)?;
         // A learner initiates no Raft messages, so this is the only source of its current address.
@@ -211,22 +247,28 @@ impl Peer for PeerService {
         request: Request<ProposeRequest>,
     ) -> Result<Response<ProposeResponse>, Status> {
         self.lead()?;
-        let caller = caller(&request);
+        let caller = Caller::of(&request);
         if let Some((node, address)) = sender(&request) {
-            self.speaks_for(caller, node)?;
+            self.speaks_for(&caller, node)?;
             self.0.identities.admit(&self.0.meta, node, address).await?;
         }
-        let bytes = request.into_inner().command;
+        let (headers, _, ProposeRequest { command: bytes }) = request.into_parts();
+        let mandate = headers.get(mandate::KEY).and_then(|value| value.to_str().ok());
         // Decoding skips the fields of a later release, without which the command would do something else (R33).
         let complete =
             |command: &Command| metadata::encode(command).is_ok_and(|again| again == bytes);
-        let command = metadata::decode(&bytes).ok().filter(complete).ok_or_else(|| {
+        let mut command = metadata::decode(&bytes).ok().filter(complete).ok_or_else(|| {
             Status::invalid_argument(ErrorCode::VersionMismatch.tag(format!(
                 "the leader runs Holdfast {}, which cannot read this command",
                 metadata::RELEASE
             )))
         })?;
-        let (index, outcome) = match self.authorize(caller, &command).await? {
+        if let (Some(node), Command::RecordAction { message, .. }) = (caller.node(), &mut command) {
+            // The leader has not seen the user that the message names.
+            *message = format!("node {node} reports: {}", audit::one_line(message));
+        }
+        let superseded = self.authorize(&caller, &command, mandate.unwrap_or_default()).await?;
+        let (index, outcome) = match superseded {
             Some((index, refused)) => (index, Err(refused)),
             None => self.0.meta.propose(command).await.map_err(|error| self.failed(&error))?,
         };
@@ -237,16 +279,18 @@ impl Peer for PeerService {
         &self,
         request: Request<RejoinRequest>,
     ) -> Result<Response<RejoinResponse>, Status> {
-        let caller = caller(&request);
+        let caller = Caller::of(&request);
         let request = request.into_inner();
         let info: NodeInfo = metadata::decode(&request.info)
             .map_err(|error| invalid("info", error, "a node's description of this version"))?;
-        self.speaks_for(caller, info.node)?;
+        check_addresses(&info)?;
+        self.speaks_for(&caller, info.node)?;
+        caller.check_node_name(&info.name)?;
         check_not_removed(&self.0.meta.state(), info.node)?;
         // If no node has a log, this is how a forced recovery finds the caller.
         self.locate(info.node, &info.control_address).await?;
         self.lead()?;
-        let state = recovery::admit(&self.0, info, &request).await?;
+        let state = recovery::admit(&self.0, &caller, info, &request).await?;
         Ok(Response::new(RejoinResponse { state: encoded(&*state)? }))
     }
 
@@ -274,6 +318,7 @@ impl Peer for PeerService {
         &self,
         request: Request<TakeSnapshotRequest>,
     ) -> Result<Response<TakeSnapshotResponse>, Status> {
+        self.check_leader(Caller::of(&request)).await?;
         let TakeSnapshotRequest { volume_id, snapshot_id, coordinator } = request.into_inner();
         let volume = id("volume_id", &volume_id)?;
         let snapshot = id("snapshot_id", &snapshot_id)?;
@@ -285,12 +330,19 @@ impl Peer for PeerService {
         &self,
         request: Request<AwaitBarrierRequest>,
     ) -> Result<Response<AwaitBarrierResponse>, Status> {
+        let caller = Caller::of(&request);
         let AwaitBarrierRequest { snapshot_id, barrier } = request.into_inner();
         let known = [Barrier::Started, Barrier::Prepared, Barrier::Held]
             .into_iter()
             .find(|it| *it as u32 == barrier);
         let barrier = known.ok_or_else(|| invalid("barrier", barrier, "0, 1 or 2"))?;
-        self.0.coordinator.arrive(id("snapshot_id", &snapshot_id)?, barrier).await?;
+        let snapshot = id("snapshot_id", &snapshot_id)?;
+        if let Some(engine) = engine_node(&self.0.meta.state(), snapshot)
+            && !caller.speaks_for(engine)
+        {
+            return Err(denied(format!("{caller} does not take snapshot {snapshot}")));
+        }
+        self.0.coordinator.arrive(snapshot, barrier).await?;
         Ok(Response::new(AwaitBarrierResponse {}))
     }
 
@@ -298,6 +350,7 @@ impl Peer for PeerService {
         &self,
         request: Request<FinishRevertRequest>,
     ) -> Result<Response<FinishRevertResponse>, Status> {
+        self.check_leader(Caller::of(&request)).await?;
         attach::revert(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
         Ok(Response::new(FinishRevertResponse {}))
     }
@@ -306,6 +359,7 @@ impl Peer for PeerService {
         &self,
         request: Request<RebuildOfflineRequest>,
     ) -> Result<Response<RebuildOfflineResponse>, Status> {
+        self.check_leader(Caller::of(&request)).await?;
         attach::rebuild_offline(&self.0, id("volume_id", &request.into_inner().volume_id)?).await?;
         Ok(Response::new(RebuildOfflineResponse {}))
     }
@@ -324,8 +378,10 @@ fn encoded(value: &impl serde::Serialize) -> Result<Vec<u8>, Status> {
     metadata::encode(value).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn caller<T>(request: &Request<T>) -> Caller {
-    request.extensions().get().copied().unwrap_or(Caller::Unauthenticated)
+/// The node to which the volume of `snapshot` is attached.
+fn engine_node(state: &State, snapshot: SnapshotId) -> Option<NodeId> {
+    let volume = state.snapshots.get(&snapshot)?.volume;
+    state.volumes.get(&volume)?.attachment.attached_node()
 }
 
 /// The node that makes a call, and its control address. Release 0.3.0 does not send them.
@@ -351,13 +407,18 @@ fn parse_heartbeat(request: HeartbeatRequest) -> Result<(NodeInfo, Report), Stat
     if request.node == 0 || request.node != info.node.0 {
         return Err(invalid("node", request.node, "the id in `info`, 1 or greater"));
     }
+    check_addresses(&info)?;
+    let usage = metadata::decode(&request.usage)
+        .map_err(|error| invalid("usage", error, "the usage of pools"))?;
+    Ok((info, usage))
+}
+
+fn check_addresses(info: &NodeInfo) -> Result<(), Status> {
     let of_pools = info.pools.iter().map(|pool| &pool.data_address);
     for address in of_pools.chain([&info.control_address, &info.data_address]) {
         address.parse::<SocketAddr>().map_err(|_| invalid("address", address, "IP:PORT"))?;
     }
-    let usage = metadata::decode(&request.usage)
-        .map_err(|error| invalid("usage", error, "the usage of pools"))?;
-    Ok((info, usage))
+    Ok(())
 }
 
 fn id<T: FromStr>(field: &str, text: &str) -> Result<T, Status> {

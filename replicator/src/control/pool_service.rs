@@ -3,8 +3,8 @@
 use super::disks::{Disk, DiskError, Entry, Origin, blocking};
 use super::node::Node;
 use super::orphans::{self, COMMAND_TIMEOUT};
-use super::status::{invalid, refused_status};
-use super::{attach, convert, pool_tasks};
+use super::status::{invalid, not_leader, refused_status};
+use super::{attach, audit, convert, pool_tasks};
 use crate::config::PoolConfig;
 use client::api::pools_server::Pools;
 use client::api::{
@@ -33,6 +33,7 @@ type Answer<T> = Result<Response<T>, Status>;
 #[tonic::async_trait]
 impl Pools for PoolService {
     async fn add_pool(&self, request: Request<AddPoolRequest>) -> Answer<api::Pool> {
+        audit::about(&request, "pool", &request.get_ref().path);
         uninterrupted(add(Arc::clone(&self.0), request.into_inner())).await
     }
 
@@ -40,10 +41,14 @@ impl Pools for PoolService {
         &self,
         request: Request<SetPoolModeRequest>,
     ) -> Answer<SetPoolModeResponse> {
+        audit::about(&request, "pool", &request.get_ref().pool_id);
         let SetPoolModeRequest { pool_id, mode } = request.into_inner();
         let known =
             api::PoolMode::try_from(mode).ok().and_then(|it| it.name().parse::<PoolMode>().ok());
         let mode = known.ok_or_else(|| invalid("mode", mode, "active, cordoned or draining"))?;
+        if !self.0.proposer.leads() {
+            return Err(not_leader(&self.0.meta.state(), self.0.config.node, self.0.meta.leader()));
+        }
         let (at, pool) = find(&self.0, &pool_id).await?;
         if mode < pool.mode {
             return Err(Status::failed_precondition(format!(
@@ -56,6 +61,7 @@ impl Pools for PoolService {
     }
 
     async fn remove_pool(&self, request: Request<RemovePoolRequest>) -> Answer<RemovePoolResponse> {
+        audit::about(&request, "pool", &request.get_ref().pool_id);
         uninterrupted(remove(Arc::clone(&self.0), request.into_inner().pool_id)).await
     }
 }

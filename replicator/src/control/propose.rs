@@ -6,8 +6,10 @@ use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::time::Duration;
 use metadata::{Command, Done, Outcome, ProposeError, State};
+use policy::authorization::{Denial, denial};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::{Instant, timeout_at};
+use tonic::Request;
 use types::{NodeId, SnapshotId};
 
 /// Timeout of one ISR change. After it the engine decides again (R4), because the replica that was
@@ -17,6 +19,7 @@ pub(super) const ISR_CHANGE: Duration = Duration::from_secs(1);
 /// applied, which is why every command is idempotent.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
+const NOT_LEADER: &str = "this node is no longer the leader";
 
 /// Proposes commands locally or through the leader; cheap to clone.
 #[derive(Clone)]
@@ -40,6 +43,13 @@ impl Proposer {
         Self { node, meta, client, seeds }
     }
 
+    /// Returns a proposer that passes on the mandate of an administrator's `request` ([`client::mandate`]).
+    #[must_use]
+    pub fn on_behalf_of<T>(&self, request: &Request<T>) -> Self {
+        let mandate = request.metadata().get(client::mandate::KEY).cloned();
+        Self { client: self.client.with_mandate(mandate), ..self.clone() }
+    }
+
     /// A client of the other members that tries the leader first.
     #[must_use]
     pub fn peers(&self, deadline: Duration) -> Client {
@@ -47,9 +57,11 @@ impl Proposer {
         let leader = self.meta.leader();
         let leader = leader.and_then(|id| members.get(&id).or_else(|| self.seeds.get(&id)));
         self.client.set_leader(leader.copied().map(Endpoint::Tcp));
-        let others = others(self.node, [&self.seeds, &members]);
-        self.client.set_endpoints(others.into_iter().map(Endpoint::Tcp).collect());
         let state = self.meta.state();
+        let mut seeds = self.seeds.clone();
+        seeds.retain(|id, _| !state.removed_nodes.contains(id));
+        let others = others(self.node, [&seeds, &members]);
+        self.client.set_endpoints(others.into_iter().map(Endpoint::Tcp).collect());
         let generation = (state.applied > 0).then(|| state.lineage.generation());
         self.client.with_deadline(deadline).in_generation(generation)
     }
@@ -80,6 +92,13 @@ impl Proposer {
     ) -> Result<(u64, Outcome), CommandError> {
         let mut reason = "timed out before the first attempt".to_owned();
         while Instant::now() < deadline {
+            // The new leader would refuse the command. The caller's client repeats its call there.
+            if self.is_for_leader(&command)
+                && self.meta.leader().is_some_and(|leader| leader != self.node)
+            {
+                reason = NOT_LEADER.to_owned();
+                break;
+            }
             let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             match self.attempt(&command, attempt).await {
                 Ok(committed) => return Ok(committed),
@@ -119,6 +138,12 @@ impl Proposer {
         }
     }
 
+    /// Whether this node may propose `command` only while it is the leader.
+    fn is_for_leader(&self, command: &Command) -> bool {
+        let denial = denial(&self.meta.state(), self.node, command);
+        matches!(denial, Some(Denial::LeaderOnly | Denial::Administrative))
+    }
+
     async fn attempt_here(
         &self,
         command: Command,
@@ -136,6 +161,9 @@ impl Proposer {
         }
         if self.leads() {
             return self.attempt_here(command.clone(), until).await;
+        }
+        if self.is_for_leader(command) {
+            return Err(NOT_LEADER.to_owned());
         }
         let command = metadata::encode(command).map_err(|error| error.to_string())?;
         let client = self.peers(until.saturating_duration_since(Instant::now()));

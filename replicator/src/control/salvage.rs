@@ -1,28 +1,51 @@
 //! The Salvage service: an operator's override of R2, and the calls about this node's catalog and
 //! orphans. They run on the node that has the data, because only its pool knows what they contain.
 
-use super::authorization::Caller;
+use super::caller::Caller;
 use super::convert::node_name;
 use super::node::Node;
 use super::orphans::COMMAND_TIMEOUT;
-use super::status::{invalid, refused_status};
-use super::{catalog, orphans};
+use super::propose::Proposer;
+use super::status::{denied, invalid, refused_status};
+use super::{audit, catalog, orphans};
 use client::api::salvage_server::Salvage;
 use client::api::{
     AdoptOrphanRequest, AdoptOrphanResponse, DeleteOrphanRequest, DeleteOrphanResponse,
     PlanSalvageRequest, SalvagePlan, SalvageVolumeRequest, SalvageVolumeResponse,
     SyncCatalogRequest, SyncCatalogResponse,
 };
+use client::mandate;
 use metadata::{Attachment, Command, FoundReplica, Refused, Volume, orphaned_by_salvage};
+use policy::authorization::nodes_are_administrators;
 use std::sync::Arc;
 use store::ReplicaInfo;
 use tonic::{Request, Response, Status};
 use types::{ErrorCode, IsrVersion, VolumeId};
 
+/// The longest user that [`Command::SalvageVolume`] accepts, in bytes.
+const MAX_USER: usize = 256;
+
 /// Serves [`Salvage`].
 pub(super) struct SalvageService(pub(super) Arc<Node>);
 
 type Answer<T> = Result<Response<T>, Status>;
+
+impl SalvageService {
+    /// A proposer that carries the mandate of `request`. Fails, before anything is changed, if the leader would
+    /// not accept that as one for `statement`.
+    fn proposer<T>(&self, request: &Request<T>, statement: &str) -> Result<Proposer, Status> {
+        let node = &self.0;
+        let is_needed = node.credentials.is_some() && !nodes_are_administrators(&node.meta.state());
+        let signed = request.metadata().get(mandate::KEY).and_then(|value| value.to_str().ok());
+        if is_needed && !node.is_mandated(statement, signed.unwrap_or_default()) {
+            let release = metadata::RELEASE;
+            return Err(denied(format!(
+                "the request has no valid mandate; repeat it with `holdfast` {release}"
+            )));
+        }
+        Ok(node.proposer.on_behalf_of(request))
+    }
+}
 
 #[tonic::async_trait]
 impl Salvage for SalvageService {
@@ -46,7 +69,8 @@ impl Salvage for SalvageService {
         request: Request<SalvageVolumeRequest>,
     ) -> Answer<SalvageVolumeResponse> {
         let user = user(&request, &request.get_ref().user)?;
-        let confirmed = request.into_inner().plan.unwrap_or_default();
+        let confirmed = request.get_ref().plan.clone().unwrap_or_default();
+        audit::about(&request, "volume", &confirmed.volume_id);
         let volume = volume_id(&confirmed.volume_id)?;
         let (plan, from) = plan(&self.0, volume).await?;
         if plan != confirmed {
@@ -55,7 +79,8 @@ impl Salvage for SalvageService {
         }
         let isr_version = IsrVersion(plan.isr_version);
         let command = Command::SalvageVolume { volume, isr_version, from, user };
-        self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;
+        let statement = mandate::salvage(&plan.replica_id, plan.isr_version);
+        self.proposer(&request, &statement)?.propose(command, COMMAND_TIMEOUT).await?;
         Ok(Response::new(SalvageVolumeResponse {}))
     }
 
@@ -63,8 +88,11 @@ impl Salvage for SalvageService {
         &self,
         request: Request<AdoptOrphanRequest>,
     ) -> Answer<AdoptOrphanResponse> {
+        audit::about(&request, "orphan", &request.get_ref().id);
+        audit::Entry::of(&request).skip_if(request.get_ref().dry_run);
         let user = user(&request, &request.get_ref().user)?;
-        let name = orphans::adopt(&self.0, request.into_inner(), &user).await?;
+        let proposer = self.proposer(&request, &mandate::adoption(&request.get_ref().id))?;
+        let name = orphans::adopt(&self.0, &proposer, request.into_inner(), &user).await?;
         Ok(Response::new(AdoptOrphanResponse { name }))
     }
 
@@ -72,8 +100,10 @@ impl Salvage for SalvageService {
         &self,
         request: Request<DeleteOrphanRequest>,
     ) -> Answer<DeleteOrphanResponse> {
+        audit::about(&request, "orphan", &request.get_ref().id);
         let user = user(&request, &request.get_ref().user)?;
-        orphans::delete(&self.0, &request.get_ref().id, &user).await?;
+        let proposer = self.proposer(&request, &mandate::deletion(&request.get_ref().id))?;
+        orphans::delete(&self.0, &proposer, &request.get_ref().id, &user).await?;
         Ok(Response::new(DeleteOrphanResponse {}))
     }
 }
@@ -155,9 +185,7 @@ fn user<T>(request: &Request<T>, name: &str) -> Result<String, Status> {
     if !(1..=128).contains(&name.len()) || name.contains(char::is_control) {
         return Err(invalid("user", name, "1 to 128 printable bytes"));
     }
-    Ok(match request.extensions().get() {
-        Some(Caller::Known(subject)) => format!("{name} ({subject})"),
-        Some(Caller::Local) => format!("{name} (root on the node)"),
-        Some(Caller::Unauthenticated) | None => name.to_owned(),
-    })
+    let mut user = Caller::of(request).attribute(name);
+    user.truncate(user.floor_char_boundary(MAX_USER));
+    Ok(user)
 }

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use super::authorization::Caller;
+use super::caller::Caller;
 use super::events::Events;
 use client::api::EventKind;
 use core::net::SocketAddr;
@@ -17,11 +17,12 @@ use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Sleep, timeout};
 use tonic::transport::server::Connected;
+use types::NodeId;
 
 /// Maximum open connections per listener. Further clients wait, bounded by the handshake limit.
 const MAX_CONNECTIONS: usize = 512;
@@ -139,7 +140,7 @@ impl<S> Connected for Guarded<S> {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
-        self.caller
+        self.caller.clone()
     }
 }
 
@@ -234,7 +235,7 @@ impl Listener for TcpEndpoint {
                 return Ok((Stream::Left(stream), Caller::Unauthenticated));
             };
             let accepted_stream = credentials::accept(&credentials, stream).await;
-            let (stream, subject) = accepted_stream.inspect_err(|error| {
+            let (stream, peer) = accepted_stream.inspect_err(|error| {
                 // A client that just disconnects was not refused: it is a port probe, or has moved
                 // on to another node.
                 if matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Other) {
@@ -242,24 +243,45 @@ impl Listener for TcpEndpoint {
                     events.refusal(EventKind::ConnectionRefused, &message);
                 }
             })?;
-            Ok((stream, Caller::Known(subject)))
+            Ok((stream, Caller::Known(peer)))
         }
     }
 }
 
-impl Listener for UnixListener {
+/// The listener on the control socket. Its clients speak TLS only to present a certificate.
+pub(crate) struct UnixEndpoint {
+    pub listener: UnixListener,
+    /// `None` in a cluster without TLS.
+    pub credentials: Option<Credentials>,
+    /// This node.
+    pub node: NodeId,
+}
+
+impl Listener for UnixEndpoint {
     type Incoming = UnixStream;
-    type Stream = UnixStream;
+    type Stream = Stream<BufReader<UnixStream>>;
 
     async fn accept(&self) -> io::Result<UnixStream> {
-        Self::accept(self).await.map(|(stream, _)| stream)
+        self.listener.accept().await.map(|(stream, _)| stream)
     }
 
     fn handshake(
         &self,
         stream: UnixStream,
-    ) -> impl Future<Output = io::Result<(UnixStream, Caller)>> + Send + 'static {
-        core::future::ready(Ok((stream, Caller::Local)))
+    ) -> impl Future<Output = io::Result<(Self::Stream, Caller)>> + Send + 'static {
+        let credentials = self.credentials.clone();
+        let node = self.node;
+        async move {
+            let mut stream = BufReader::new(stream);
+            let Some(credentials) = credentials else {
+                return Ok((Stream::Left(stream), Caller::Unauthenticated));
+            };
+            if !credentials::starts_with_tls(&mut stream).await? {
+                return Ok((Stream::Left(stream), Caller::Local(node)));
+            }
+            let (stream, peer) = credentials::accept(&credentials, stream).await?;
+            Ok((stream, Caller::Known(peer)))
+        }
     }
 }
 

@@ -33,6 +33,12 @@ impl From<CommandError> for Status {
     }
 }
 
+/// PERMISSION_DENIED, with its error code.
+#[must_use]
+pub fn denied(message: String) -> Status {
+    Status::permission_denied(ErrorCode::PermissionDenied.tag(message))
+}
+
 /// RESOURCE_EXHAUSTED for replicas that cannot be placed, or UNAVAILABLE if their source is unreachable.
 #[must_use]
 pub fn placement_status(refusal: &Refusal) -> Status {

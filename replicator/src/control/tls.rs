@@ -35,7 +35,7 @@ pub(super) async fn maintain(
 
 async fn check(credentials: &Credentials, here: Process, meta: &MetaHandle, events: &Events) {
     let state = meta.state();
-    state.removed_nodes.iter().for_each(|node| credentials.removed_nodes().insert(*node));
+    credentials.removed_nodes().replace(state.removed_nodes.iter().copied().collect());
     if let Some(notice) = credentials.current().and_then(|now| overdue(&now, SystemTime::now())) {
         events.report(notice);
     }

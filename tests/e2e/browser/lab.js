@@ -14,7 +14,8 @@ const OFFLINE = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EX
 const run = async (program, ...args) => (await promisify(execFile)(program, args.map(String), { maxBuffer: 2 ** 26 })).stdout;
 const lab = (...args) => run(`${HOLDFAST}-lab`, ...args, "--dir", LAB);
 const endpoints = lab("env").then((script) => script.match(/HOLDFAST_ENDPOINTS='(.*)'/)[1]);
-const holdfast = async (...args) => JSON.parse(await run(HOLDFAST, "--endpoints", await endpoints, "--json", ...args));
+const holdfast = async (...args) =>
+  JSON.parse(await run(HOLDFAST, "--endpoints", await endpoints, "--credentials", `${LAB}/user.pem`, "--json", ...args));
 
 /** Retries `attempt` until it succeeds, and returns its result. */
 async function eventually(attempt) {

@@ -184,9 +184,12 @@ pub async fn volume(lab: &Lab, name: &str, size: u64) -> Result<Volume> {
 /// # Errors
 /// If it fails. The error includes its standard error.
 pub fn holdfast(lab: &Lab, args: &[&str]) -> Result<String> {
-    let endpoints = format!("HOLDFAST_ENDPOINTS={}", lab.endpoints());
+    let [endpoints, credentials] = lab.variables().map(|(name, value)| format!("{name}={value}"));
     let program = lab.programs.join(daemons::HOLDFAST).display().to_string();
-    lab::exec::run("env", &[&[endpoints.as_str(), program.as_str()], args].concat())
+    lab::exec::run(
+        "env",
+        &[&[endpoints.as_str(), credentials.as_str(), program.as_str()], args].concat(),
+    )
 }
 
 /// Stops the replicator of `node` with `signal`, starts it again and waits until it is ready.

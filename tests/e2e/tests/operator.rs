@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 fn holdfast(lab: &Lab, args: &str) -> Command {
     let mut command = Command::new(daemons::programs().unwrap().join(daemons::HOLDFAST));
     command.current_dir(&lab.layout.dir).args(args.split(' '));
-    command.env("HOLDFAST_ENDPOINTS", lab.endpoints());
+    command.envs(lab.variables());
     command
 }
 

@@ -88,7 +88,7 @@ impl Cluster {
     /// The command `holdfast --json ARGUMENTS`.
     pub(super) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(self.lab.programs.join(HOLDFAST));
-        command.env("HOLDFAST_ENDPOINTS", self.lab.endpoints()).env("RUST_LIB_BACKTRACE", "0");
+        command.envs(self.lab.variables()).env("RUST_LIB_BACKTRACE", "0");
         command.arg("--json").args(arguments);
         command
     }

@@ -357,6 +357,13 @@ impl Connections {
             Verdict::Hold => drop(self.held.insert(owner, None)),
             Verdict::Admit | Verdict::AdmitForNow => self.admit(cx, owner, hello, seal),
             Verdict::Superseded(sealed) => self.refuse(cx, owner, WireError::Fenced { sealed }),
+            Verdict::NotPermitted => {
+                let Hello { volume, process, .. } = hello;
+                let reason =
+                    format!("access to volume {volume} was not granted to node {}", process.node);
+                self.report_refusal(cx, Some(owner), Refusal::Epoch, &reason);
+                self.refuse(cx, owner, WireError::Refused { reason });
+            }
             Verdict::NotGranted => {
                 let Hello { epoch, volume, process, .. } = hello;
                 let reason = format!(

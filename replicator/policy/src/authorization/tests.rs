@@ -1,5 +1,5 @@
 use super::ClaimStatus::{Doubtful, Foreign, Granted, Plausible, Superseded};
-use super::Denial::{BelongsTo, Late, LeaderOnly, NotGranted};
+use super::Denial::{Administrative, BelongsTo, Late, LeaderOnly, NeedsMandate, NotGranted};
 use super::*;
 use crate::testing::{Cluster, ENGINE, VOLUME, info, replica, snapshot};
 
@@ -42,6 +42,41 @@ fn a_node_proposes_only_what_concerns_its_own_attachment_or_disk() {
         let found = [1, 2, 3].map(|node| denial(&cluster.state, NodeId(node), &command));
         assert_eq!(found, expected, "{command:?}");
     }
+}
+
+#[test]
+fn a_node_loses_its_administrative_commands_when_the_upgrade_is_finalized() {
+    let mut state = attached().state;
+    let volume = VOLUME;
+    let late = Some(Late { volume, current: Epoch(1) });
+    let administrative = [Some(Administrative); 3];
+    let set_key = |generation| Command::SetKey {
+        volume,
+        key: metadata::WrappedKey { generation, bytes: vec![1] },
+    };
+    for (command, expected) in [
+        (Command::DeleteVolume { volume, only_if_incomplete: false }, administrative),
+        (Command::RemoveNode { node: NodeId(2) }, administrative),
+        (Command::AbortSnapshot { snapshot: snapshot(1) }, administrative),
+        (Command::AbortSnapshot { snapshot: SnapshotId::default() }, [None; 3]),
+        (Command::DeleteOrphanSnapshot { volume, snapshot: snapshot(1) }, [Some(NeedsMandate); 3]),
+        (set_key(1), [None; 3]),
+        (set_key(2), [None, late, late]),
+        (Command::AcceptLoss { volume, snapshots: [].into() }, [None, late, late]),
+        (
+            Command::RecordLoss { volume, checked_from: 0, checked_to: 1, lost: vec![] },
+            [None, None, late],
+        ),
+    ] {
+        for (version, expected) in
+            [(ClusterVersion::BACKUPS, [None; 3]), (ClusterVersion::INTEGRITY, expected)]
+        {
+            state.version = version;
+            let found = [1, 2, 3].map(|node| denial(&state, NodeId(node), &command));
+            assert_eq!(found, expected, "{command:?} at version {version}");
+        }
+    }
+    assert!(!nodes_are_administrators(&State::default()));
 }
 
 /// The status of claims to epochs 1 to 4, while node 3 is the leader.

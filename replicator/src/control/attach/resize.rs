@@ -4,7 +4,6 @@ use crate::control::attachments::Local;
 use crate::control::node::Node;
 use crate::control::status::data_status;
 use core::time::Duration;
-use metadata::{Command, Done};
 use tonic::Status;
 use types::{ErrorCode, VolumeId};
 
@@ -32,18 +31,11 @@ pub(in crate::control) async fn resize(node: &Node, volume: VolumeId) -> Result<
 /// The committed size. The local state may predate the ExpandVolume that the caller saw succeed, so
 /// a no-op command goes through Raft first.
 async fn committed_size(node: &Node, volume: VolumeId) -> Result<u64, Status> {
+    node.proposer.catch_up(RESIZE_TIMEOUT).await?;
     let state = node.meta.state();
     let known = state.volumes.get(&volume);
     let known = known.ok_or_else(|| {
         Status::not_found(ErrorCode::NotFound.tag(format!("there is no volume {volume}")))
     })?;
-    let (size, requested_size) = (known.size, known.requested_size.min(known.size));
-    match node
-        .proposer
-        .propose(Command::ExpandBegin { volume, size, requested_size }, RESIZE_TIMEOUT)
-        .await?
-    {
-        Done::Size { committed, .. } => Ok(committed),
-        other => Err(Status::internal(format!("unexpected outcome {other:?}"))),
-    }
+    Ok(known.size)
 }

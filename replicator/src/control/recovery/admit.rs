@@ -1,8 +1,10 @@
 //! The leader's side of a rejoin.
 
+use crate::control::approvals::Approval;
+use crate::control::caller::Caller;
 use crate::control::membership::change;
 use crate::control::node::Node;
-use crate::control::status::propose_status;
+use crate::control::status::{denied, propose_status};
 use client::api::RejoinRequest;
 use core::time::Duration;
 use metadata::{Change, Command, NodeInfo, State, generation};
@@ -15,6 +17,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Every step is idempotent.
 pub(in crate::control) async fn admit(
     node: &Node,
+    caller: &Caller,
     info: NodeInfo,
     &RejoinRequest { term, rolled_back, generation, .. }: &RejoinRequest,
 ) -> Result<Arc<State>, Status> {
@@ -38,6 +41,7 @@ pub(in crate::control) async fn admit(
         }
         // A node with replicas of its own has the wrong disk, and reports that once it has a state.
         Some(owner) if state.replicas_on(id).next().is_none() => {
+            check_replacement(node, caller, &info, owner).await?;
             for fence in policy::fence::for_removal(&state, owner.node) {
                 node.proposer.decide(fence, COMMAND_TIMEOUT).await?;
             }
@@ -53,4 +57,35 @@ pub(in crate::control) async fn admit(
     }
     node.proposer.decide(Command::Rejoin { node: id, rolled_back, boots }, COMMAND_TIMEOUT).await?;
     Ok(node.meta.state())
+}
+
+/// Fails unless the caller may take the place of `former`. That it has this node's pool is only
+/// its own claim, so the CA must have certified that name, or an administrator must approve.
+async fn check_replacement(
+    node: &Node,
+    caller: &Caller,
+    info: &NodeInfo,
+    former: &metadata::Node,
+) -> Result<(), Status> {
+    let Some(id) = caller.node() else { return Ok(()) };
+    if caller.name() == Some(&former.name) {
+        return Ok(());
+    }
+    let approval = node.approvals.request(id, former.node);
+    if approval == Approval::Granted {
+        return Ok(());
+    }
+    // An administrator will copy the command, so it must contain no free text of the caller.
+    let name = caller.name().unwrap_or("NAME");
+    let control_address = &info.control_address;
+    let former = &former.name;
+    let message = format!(
+        "node {id} claims to have the disk of {former}. If you have moved it, run \
+         `holdfast node add {id} --name {name} --control-address {control_address}`"
+    );
+    if approval == Approval::Requested {
+        let request = Command::RecordAction { volume: None, message: message.clone() };
+        node.proposer.decide(request, COMMAND_TIMEOUT).await?;
+    }
+    Err(denied(message))
 }

@@ -3,10 +3,11 @@
 //! Only this node's log is replaced, which is atomic. All other nodes then see a later generation,
 //! and rejoin as they would after any other suspension.
 
-use crate::control::catalog;
+use crate::control::caller::Caller;
 use crate::control::node::{Node, client_of};
 use crate::control::node_names::named;
 use crate::control::status::invalid;
+use crate::control::{audit, catalog};
 use client::api::recovery_server::Recovery;
 use client::api::{RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFate};
 use client::{Client, Endpoint};
@@ -33,6 +34,8 @@ impl Recovery for RecoveryService {
         &self,
         request: Request<RecoverClusterRequest>,
     ) -> Result<Response<RecoveryPlan>, Status> {
+        let caller = Caller::of(&request);
+        audit::Entry::of(&request).skip_if(request.get_ref().confirmed.is_none());
         let RecoverClusterRequest { confirmed, prefer, user, keep } = request.into_inner();
         if user.len() > MAX_USER || user.chars().any(char::is_control) {
             return Err(invalid("user", user, "at most 256 printable bytes"));
@@ -45,18 +48,19 @@ impl Recovery for RecoveryService {
             let (id, address) =
                 kept.ok_or_else(|| invalid("keep", &keep, "the name or id of a running node"))?;
             if id != self.0.config.node {
-                let request = RecoverClusterRequest { confirmed, prefer, user, keep };
-                let plan = client_at(&self.0, address, client::DEFAULT_DEADLINE)
-                    .recover_cluster(request)
-                    .await;
-                return plan.map(Response::new).map_err(|error| error.to_status());
+                // The administrator must ask that node directly, because this one has no right to.
+                let mut redirect = Status::failed_precondition(format!(
+                    "only {keep} itself can keep its side; add it to the endpoints"
+                ));
+                redirect.metadata_mut().insert(client::LEADER_ADDRESS, address);
+                return Err(redirect);
             }
         }
         let request = recovery::Request {
             keep: !keep.is_empty(),
             here: self.0.config.node,
             prefer: prefer.into_iter().collect(),
-            user,
+            user: caller.attribute(&user),
             unix_ms: hostio::clock::unix_ms(),
         };
         let plan = recovery::plan(&running, &request)
@@ -102,6 +106,7 @@ pub(in crate::control) async fn inventory(node: &Node) -> Inventory {
 }
 
 /// The addresses of other nodes: those that are configured, have been heard from, or are in `nodes`.
+/// Removed nodes are left out: they must neither take part in a recovery, nor supersede the cluster by one.
 pub(super) fn known_addresses(
     node: &Node,
     nodes: &BTreeMap<NodeId, metadata::Node>,
@@ -109,7 +114,11 @@ pub(super) fn known_addresses(
     let recorded =
         nodes.values().filter_map(|it| Some((it.node, it.control_address.parse().ok()?)));
     let all = recorded.chain(node.config.peers.clone()).chain(node.transport.peers());
-    all.filter(|(_, address)| *address != node.config.control_address).collect()
+    let state = node.meta.state();
+    all.filter(|(id, address)| {
+        *address != node.config.control_address && !state.removed_nodes.contains(id)
+    })
+    .collect()
 }
 
 pub(super) fn client_at(node: &Node, address: SocketAddr, deadline: Duration) -> Client {

@@ -59,8 +59,6 @@ pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
 fn unheard(node: &Node) -> BTreeSet<SocketAddr> {
     let (state, leader) = (node.meta.state(), node.meta.raft_status().leader);
     let unheard = |id: NodeId| match leader {
-        // A recovery on a removed node must not supersede the cluster that removed it.
-        _ if state.removed_nodes.contains(&id) => false,
         None => true,
         Some(leader) if leader == node.config.node => {
             node.heartbeats.silence(id).is_none_or(|time| time > PROBE_INTERVAL)

@@ -16,9 +16,10 @@ mod volumes;
 mod waiting;
 
 use super::attach::{self, Users};
+use super::caller::Caller;
 use super::node::Node;
 use super::status::{propose_status, refused_status};
-use super::{convert, keys};
+use super::{audit, convert, keys};
 use client::api::control_server::Control;
 use client::api::*;
 use core::time::Duration;
@@ -82,6 +83,7 @@ impl Control for ControlService {
     type SyncFilesystemsStream = ReceiverStream<Result<SyncRequest, Status>>;
 
     async fn create_volume(&self, request: Request<CreateVolumeRequest>) -> Answer<Volume> {
+        audit::about(&request, "volume", &request.get_ref().name);
         let limit = limit(&request);
         let request = request.into_inner();
         let name = request.name.clone();
@@ -92,6 +94,7 @@ impl Control for ControlService {
         &self,
         request: Request<DeleteVolumeRequest>,
     ) -> Answer<DeleteVolumeResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let volume = validate::volume_id(&request.into_inner().volume_id)?;
         let work = async { self.delete(volume).await.map(|()| DeleteVolumeResponse {}) };
@@ -99,7 +102,10 @@ impl Control for ControlService {
     }
 
     async fn get_volume(&self, request: Request<GetVolumeRequest>) -> Answer<Volume> {
-        self.get(request.into_inner()).await.map(Response::new)
+        let caller = Caller::of(&request);
+        let volume = self.get(request.into_inner()).await?;
+        caller.check_volume(validate::volume_id(&volume.volume_id)?)?;
+        Ok(Response::new(volume))
     }
 
     async fn list_volumes(
@@ -110,6 +116,7 @@ impl Control for ControlService {
     }
 
     async fn expand_volume(&self, request: Request<ExpandVolumeRequest>) -> Answer<Volume> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
         let (volume, size) = (validate::volume_id(&request.volume_id)?, request.size_bytes);
@@ -118,6 +125,7 @@ impl Control for ControlService {
     }
 
     async fn modify_volume(&self, request: Request<ModifyVolumeRequest>) -> Answer<Volume> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
         let what = format!("the change of volume {}", request.volume_id);
@@ -128,6 +136,7 @@ impl Control for ControlService {
         &self,
         request: Request<RecordBindingRequest>,
     ) -> Answer<RecordBindingResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         self.bind(request.into_inner(), limit).await?;
         Ok(Response::new(RecordBindingResponse {}))
@@ -137,12 +146,15 @@ impl Control for ControlService {
         &self,
         request: Request<ReplaceDiskRequest>,
     ) -> Answer<ReplaceDiskResponse> {
+        audit::about(&request, "node", self.0.config.node);
+        audit::Entry::of(&request).skip_if(request.get_ref().dry_run);
         // A task of its own, so that a caller who goes away does not interrupt it.
         let task = tokio::spawn(replace_disk::run(Arc::clone(&self.0), request.into_inner()));
         task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Answer<Volume> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
         let what = format!("the move of a replica of volume {}", request.volume_id);
@@ -150,6 +162,7 @@ impl Control for ControlService {
     }
 
     async fn create_snapshot(&self, request: Request<CreateSnapshotRequest>) -> Answer<Snapshot> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
         let (name, volume) = (request.name.clone(), request.volume_id.clone());
@@ -162,6 +175,7 @@ impl Control for ControlService {
         &self,
         request: Request<DeleteSnapshotRequest>,
     ) -> Answer<DeleteSnapshotResponse> {
+        audit::about(&request, "snapshot", &request.get_ref().snapshot_id);
         let limit = limit(&request);
         let snapshot = validate::snapshot_id(&request.into_inner().snapshot_id)?;
         let work =
@@ -171,6 +185,7 @@ impl Control for ControlService {
     }
 
     async fn revert_volume(&self, request: Request<RevertVolumeRequest>) -> Answer<Snapshot> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
         let volume = validate::volume_id(&request.volume_id)?;
@@ -199,22 +214,31 @@ impl Control for ControlService {
         &self,
         request: Request<AttachVolumeRequest>,
     ) -> Answer<AttachVolumeResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         self.0.check_not_split()?;
         let request = request.into_inner();
         let volume = validate::volume_id(&request.volume_id)?;
         let front_end = validate::front_end(&request.frontend)?;
         let max_wait = Duration::from_secs(request.max_wait_seconds.into());
-        let key = match request.passphrases {
-            Some(passphrases) => Some(keys::unlock(&self.0, volume, passphrases).await?),
-            None => None,
+        let (key, rewrapped) = match request.passphrases {
+            Some(given) => {
+                let (key, rewrapped) = keys::unlock_for_attach(&self.0, volume, given).await?;
+                (Some(key), rewrapped)
+            }
+            None => (None, None),
         };
         let attachment = attach::attach(&self.0, volume, front_end, key, max_wait).await?;
+        if let Some(rewrapped) = rewrapped {
+            keys::store(&self.0, volume, rewrapped).await?;
+        }
         Ok(Response::new(AttachVolumeResponse { attachment: Some(attachment) }))
     }
 
     async fn change_key(&self, request: Request<ChangeKeyRequest>) -> Answer<Volume> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let ChangeKeyRequest { volume_id, passphrases } = request.into_inner();
         let volume = validate::volume_id(&volume_id)?;
+        self.leader_state().await?;
         keys::unlock(&self.0, volume, passphrases.unwrap_or_default()).await?;
         let state = self.0.meta.state();
         let record = state
@@ -228,6 +252,7 @@ impl Control for ControlService {
         &self,
         request: Request<DetachVolumeRequest>,
     ) -> Answer<DetachVolumeResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let DetachVolumeRequest { volume_id, force } = request.into_inner();
         let volume = validate::volume_id(&volume_id)?;
         let users = if force { Users::EvictAll } else { Users::EvictUnlessMounted };
@@ -244,6 +269,7 @@ impl Control for ControlService {
         &self,
         request: Request<ResizeDeviceRequest>,
     ) -> Answer<ResizeDeviceResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let volume = validate::volume_id(&request.into_inner().volume_id)?;
         let size_bytes = super::attach::resize(&self.0, volume).await?;
         Ok(Response::new(ResizeDeviceResponse { size_bytes }))
@@ -257,6 +283,7 @@ impl Control for ControlService {
     }
 
     async fn lift_limits(&self, request: Request<LiftLimitsRequest>) -> Answer<LiftLimitsResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let LiftLimitsRequest { volume_id, lifted } = request.into_inner();
         let volume = validate::volume_id(&volume_id)?;
         super::attach::lift_limits(&self.0, volume, lifted).await?;
@@ -267,6 +294,7 @@ impl Control for ControlService {
         &self,
         request: Request<CompareReplicasRequest>,
     ) -> Answer<CompareReplicasResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let CompareReplicasRequest { volume_id, accept_loss } = request.into_inner();
         self.compare(validate::volume_id(&volume_id)?, accept_loss).await.map(Response::new)
     }
@@ -292,23 +320,27 @@ impl Control for ControlService {
     }
 
     async fn get_cluster(&self, request: Request<GetClusterRequest>) -> Answer<GetClusterResponse> {
-        self.cluster(request.into_inner()).await.map(Response::new)
+        self.cluster(&Caller::of(&request), request.into_inner()).await.map(Response::new)
     }
 
     async fn finalize_upgrade(
         &self,
         request: Request<FinalizeUpgradeRequest>,
     ) -> Answer<FinalizeUpgradeResponse> {
-        self.finalize(request.into_inner()).await?;
+        audit::Entry::of(&request).skip_if(request.get_ref().dry_run);
+        self.finalize(&Caller::of(&request), request.into_inner()).await?;
         Ok(Response::new(FinalizeUpgradeResponse {}))
     }
 
     async fn add_node(&self, request: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {
-        self.add(request.into_inner()).await?;
+        audit::about(&request, "node", request.get_ref().node);
+        self.add(&Caller::of(&request), request.into_inner()).await?;
         Ok(Response::new(AddNodeResponse {}))
     }
 
     async fn remove_node(&self, request: Request<RemoveNodeRequest>) -> Answer<RemoveNodeResponse> {
+        audit::about(&request, "node", request.get_ref().node);
+        audit::Entry::of(&request).skip_if(request.get_ref().dry_run);
         self.remove(request.into_inner()).await?;
         Ok(Response::new(RemoveNodeResponse {}))
     }
@@ -317,7 +349,7 @@ impl Control for ControlService {
         &self,
         request: Request<RecordActionRequest>,
     ) -> Answer<RecordActionResponse> {
-        self.record_action(request.into_inner()).await?;
+        self.record_action(&Caller::of(&request), request.into_inner()).await?;
         Ok(Response::new(RecordActionResponse {}))
     }
 
@@ -325,6 +357,7 @@ impl Control for ControlService {
         &self,
         request: Request<FenceVolumeRequest>,
     ) -> Answer<FenceVolumeResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         self.fence(request.into_inner()).await?;
         Ok(Response::new(FenceVolumeResponse {}))
     }

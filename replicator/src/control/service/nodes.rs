@@ -1,12 +1,14 @@
 //! Leader calls about the cluster and its members.
 
 use super::{ControlService, validate};
+use crate::control::caller::Caller;
 use crate::control::membership::change;
-use crate::control::status::CommandError;
+use crate::control::status::{CommandError, denied};
 use crate::control::{convert, leader_transfer};
 use client::api;
 use core::time::Duration;
 use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State};
+use policy::authorization::{is_member, nodes_are_administrators};
 use tokio::time::timeout;
 use tonic::Status;
 use types::{Epoch, ErrorCode, NodeId};
@@ -19,6 +21,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(15);
 impl ControlService {
     pub(super) async fn cluster(
         &self,
+        caller: &Caller,
         request: api::GetClusterRequest,
     ) -> Result<api::GetClusterResponse, Status> {
         let node = &self.0;
@@ -52,6 +55,10 @@ impl ControlService {
             // The state may be empty, and `status` must find a node that can say why.
             nodes.insert(raft.node, metadata::Node::new(node.info(), NodeStatus::Unknown));
         }
+        let listing = match caller.node() {
+            Some(other) if !is_member(&state, other) => api::GetClusterResponse::default(),
+            _ => self.listing(&state, raft.term, &request),
+        };
         Ok(api::GetClusterResponse {
             cluster_id: node.config.cluster.to_string(),
             leader: raft.leader.unwrap_or_default().0,
@@ -62,13 +69,17 @@ impl ControlService {
             nodes: nodes.values().map(member).collect(),
             volume_count: state.volume_count() as u64,
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
-            ..self.listing(&state, raft.term, &request)
+            ..listing
         })
     }
 
     /// Records the node first, so that the others can reach it, then adds it as a learner. The
     /// leader promotes it to voter once it is up and has caught up (see `leader`).
-    pub(super) async fn add(&self, request: api::AddNodeRequest) -> Result<(), Status> {
+    pub(super) async fn add(
+        &self,
+        caller: &Caller,
+        request: api::AddNodeRequest,
+    ) -> Result<(), Status> {
         let id = validate::node_id("node", request.node)?;
         let address = validate::address("control_address", &request.control_address)?;
         let state = self.leader_state().await?;
@@ -76,14 +87,21 @@ impl ControlService {
             "" => format!("node-{id}"),
             name => name.to_owned(),
         };
+        match caller.node() {
+            Some(own) if own == id => caller.check_node_name(&name)?,
+            _ => check_administrator(&state, caller, "add another node")?,
+        }
         let control_address = address.to_string();
         let add = Command::AddNode { node: id, name, control_address };
         self.0.proposer.propose(add, COMMAND_TIMEOUT).await?;
         self.0.transport.set_peer(id, address);
-        if state.membership.contains(id) {
-            return Ok(());
+        if !state.membership.contains(id) {
+            change(&self.0, Change::AddLearner(id)).await?;
         }
-        change(&self.0, Change::AddLearner(id)).await
+        if caller.is_administrative() {
+            self.0.approvals.approve(id);
+        }
+        Ok(())
     }
 
     /// Removes the node from the Raft group first, then from the state, which refuses while the
@@ -174,9 +192,14 @@ impl ControlService {
 
     pub(super) async fn finalize(
         &self,
+        caller: &Caller,
         request: api::FinalizeUpgradeRequest,
     ) -> Result<(), Status> {
         let mut state = (*self.leader_state().await?).clone();
+        // Each node of a new cluster asks for its newest version, and all but the first come too late.
+        if request.version > state.version.0 {
+            check_administrator(&state, caller, "finalize an upgrade")?;
+        }
         if let Some(node) = state.nodes.keys().find(|node| self.0.heartbeats.has_diverged(**node)) {
             return Err(Status::failed_precondition(format!(
                 "the metadata of node {node} differ from the leader's; see `holdfast status`"
@@ -211,14 +234,27 @@ impl ControlService {
 
     pub(super) async fn record_action(
         &self,
+        caller: &Caller,
         request: api::RecordActionRequest,
     ) -> Result<(), Status> {
         let volume = Some(request.volume_id.as_str()).filter(|id| !id.is_empty());
         let volume = volume.map(validate::volume_id).transpose()?;
-        let message = validate::line("message", request.message)?;
+        let mut message = validate::line("message", request.message)?;
+        if caller.is_administrative() {
+            message = format!("{caller} reports: {message}");
+        }
         self.leader_state().await?;
         self.0.proposer.propose(Command::RecordAction { volume, message }, COMMAND_TIMEOUT).await?;
         Ok(())
+    }
+}
+
+/// Refuses a node, in the calls that both nodes and administrators may make.
+fn check_administrator(state: &State, caller: &Caller, what: &str) -> Result<(), Status> {
+    match caller.node() {
+        None => Ok(()),
+        Some(node) if is_member(state, node) && nodes_are_administrators(state) => Ok(()),
+        Some(_) => Err(denied(format!("{caller} may not {what}"))),
     }
 }
 

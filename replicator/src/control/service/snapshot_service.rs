@@ -2,10 +2,11 @@
 
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};
+use crate::control::caller::Caller;
 use crate::control::snapshot_reader::SnapshotReader;
 use crate::control::snapshots::{attached_node_is_down, check_slots, take_group};
 use crate::control::status::{invalid, refused_status};
-use crate::control::{catalog, convert};
+use crate::control::{audit, catalog, convert};
 use client::api::snapshots_server::Snapshots;
 use client::api::{
     ByteRange, CreateGroupSnapshotRequest, DeleteGroupSnapshotRequest, DeleteSnapshotResponse,
@@ -25,6 +26,7 @@ impl Snapshots for ControlService {
         &self,
         request: Request<CreateGroupSnapshotRequest>,
     ) -> Answer<GroupSnapshot> {
+        audit::about(&request, "group", &request.get_ref().name);
         let CreateGroupSnapshotRequest { name, volume_ids } = request.into_inner();
         let (name, volumes) = (validate::volume_name(name)?, sorted_members(&volume_ids)?);
         // Spawned, so that a cancelled call leaves no member waiting at a barrier.
@@ -51,6 +53,7 @@ impl Snapshots for ControlService {
         &self,
         request: Request<DeleteGroupSnapshotRequest>,
     ) -> Answer<DeleteSnapshotResponse> {
+        audit::about(&request, "group", &request.get_ref().group_id);
         let text = request.into_inner().group_id;
         let group = text.parse().map_err(|_| invalid("group_id", &text, "a lower-case UUID"))?;
         self.leader_state().await?;
@@ -59,9 +62,13 @@ impl Snapshots for ControlService {
     }
 
     async fn list_ranges(&self, request: Request<ListRangesRequest>) -> Answer<ListRangesResponse> {
+        let caller = Caller::of(&request);
         let ListRangesRequest { snapshot_id, base_snapshot_id, offset } = request.into_inner();
         let state = self.leader_state().await?;
-        let &Snapshot { snapshot, volume, size, .. } = ready(&state, &snapshot_id)?;
+        let record = ready(&state, &snapshot_id)?;
+        // The base is in an earlier group. It must be of the same volume, and none of its data are returned.
+        caller.check_snapshot(record)?;
+        let &Snapshot { snapshot, volume, size, .. } = record;
         let base =
             (!base_snapshot_id.is_empty()).then(|| ready(&state, &base_snapshot_id)).transpose()?;
         if base.is_some_and(|base| base.volume != volume) {

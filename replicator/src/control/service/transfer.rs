@@ -6,11 +6,11 @@ use super::snapshot_service::ready;
 use super::validate::{self, NewVolume, RequestedSource};
 use super::volumes::COMMAND_TIMEOUT;
 use super::{Answer, ControlService, admission};
-use crate::control::authorization::Caller;
+use crate::control::caller::Caller;
 use crate::control::export::{Export, send_regions};
 use crate::control::snapshots::{Visibility, take};
 use crate::control::status::{invalid, refused_status};
-use crate::control::{attach, catalog, convert, job_reports, keys};
+use crate::control::{attach, audit, catalog, convert, job_reports, keys};
 use client::api::export_request::Source;
 use client::api::import_request::Part;
 use client::api::transfer_server::Transfer;
@@ -48,8 +48,10 @@ impl Transfer for ControlService {
         &self,
         request: Request<DescribeSnapshotRequest>,
     ) -> Answer<DescribeSnapshotResponse> {
+        audit::about(&request, "snapshot", &request.get_ref().snapshot_id);
         let state = self.leader_state().await?;
         let snapshot = ready(&state, &request.get_ref().snapshot_id)?;
+        Caller::of(&request).check_snapshot(snapshot)?;
         Ok(Response::new(DescribeSnapshotResponse {
             cluster_id: self.0.config.cluster.to_string(),
             snapshot: Some(convert::snapshot(&state, snapshot)),
@@ -66,10 +68,14 @@ impl Transfer for ControlService {
         &self,
         request: Request<ReadSnapshotRequest>,
     ) -> Answer<Self::ReadSnapshotStream> {
+        audit::about(&request, "snapshot", &request.get_ref().snapshot_id);
+        let caller = Caller::of(&request);
         let ReadSnapshotRequest { snapshot_id, regions, bandwidth_limit, list_lost } =
             request.into_inner();
         let state = self.state_for_reading(&snapshot_id).await?;
-        let &Snapshot { snapshot, size, .. } = ready(&state, &snapshot_id)?;
+        let record = ready(&state, &snapshot_id)?;
+        caller.check_snapshot(record)?;
+        let &Snapshot { snapshot, size, .. } = record;
         if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
             return Err(invalid("regions", beyond, &format!("less than {}", size / REGION)));
         }
@@ -88,16 +94,15 @@ impl Transfer for ControlService {
         &self,
         request: Request<Streaming<ImportRequest>>,
     ) -> Answer<Self::RestoreVolumeStream> {
-        let caller = request.extensions().get::<Caller>().copied();
+        let entry = audit::Entry::of(&request);
+        let caller = Caller::of(&request);
         let mut image = request.into_inner();
         let Some(Part::Restore(begin)) = image.message().await?.and_then(|first| first.part) else {
             return Err(invalid("restore", "", "the first message of a restore"));
         };
         let volume = validate::volume_id(&begin.volume_id)?;
-        if !caller.is_some_and(|caller| caller.may_restore(volume)) {
-            let message = format!("the certificate is not for the restore of volume {volume}");
-            return Err(Status::permission_denied(ErrorCode::PermissionDenied.tag(message)));
-        }
+        entry.about("volume", volume);
+        caller.check_volume(volume)?;
         let (size, from) = restored(&*self.state_for_restoring(volume).await?, volume, &begin)?;
         let ((response, stream), service) = (mpsc::channel(1), Self(Arc::clone(&self.0)));
         tokio::spawn(async move {
@@ -125,6 +130,7 @@ impl Transfer for ControlService {
         &self,
         request: Request<RecordBackupRequest>,
     ) -> Answer<RecordBackupResponse> {
+        audit::about(&request, "volume", &request.get_ref().volume_id);
         let RecordBackupRequest { volume_id, last_unix_ms, due_unix_ms, sequence } =
             request.into_inner();
         let command = Command::RecordBackup {
@@ -149,9 +155,12 @@ impl Transfer for ControlService {
         &self,
         request: Request<ExportRequest>,
     ) -> Answer<Self::ExportImageStream> {
+        let entry = audit::Entry::of(&request);
         let ExportRequest { source, passphrases, skip_unreadable, dry_run } = request.into_inner();
+        entry.skip_if(dry_run);
         let state = self.leader_state().await?;
         let (volume, snapshot, size) = exported(&state, source)?;
+        entry.about("volume", volume);
         let key = keys::unlock_for_reading(&state, volume, passphrases).await?;
         let (responses, stream) = mpsc::channel(READ_AHEAD);
         let node = Arc::clone(&self.0);
@@ -177,6 +186,7 @@ impl Transfer for ControlService {
         &self,
         request: Request<Streaming<ImportRequest>>,
     ) -> Answer<Self::ImportImageStream> {
+        let entry = audit::Entry::of(&request);
         let mut image = request.into_inner();
         let Some(Part::Begin(begin)) = image.message().await?.and_then(|first| first.part) else {
             return Err(invalid("begin", "", "the first message of an import"));
@@ -186,6 +196,8 @@ impl Transfer for ControlService {
             begin.passphrases.as_ref(),
             begin.reserve_bytes,
         )?;
+        entry.about("volume", &spec.name);
+        entry.skip_if(begin.dry_run);
         let state = self.leader_state().await?;
         let unfinished = match state.volume_by_name(&spec.name) {
             Some(found) if !found.is_importing() => {

@@ -219,6 +219,21 @@ async fn a_mover_can_do_only_its_own_work() {
     let mover = enrol(Subject::Mover, "mover.pem");
     site.sh(&format!("{mover} backup upload {snapshot} --init"));
     site.refused(&format!("{mover} snapshot delete now"), "PermissionDenied");
+    let volumes = [db.clone()];
+    let group = client.create_group_snapshot("group", &volumes).await.unwrap();
+    let bound = enrol(Subject::GroupMover(group.group_id.parse().unwrap()), "bound.pem");
+    // This backup is incremental, and its base is outside the group.
+    site.sh(&format!("{bound} backup upload {}", group.snapshots[0].snapshot_id));
+    site.refused(&format!("{bound} backup upload {snapshot}"), "may not read snapshot");
+    let credentials = Credentials::follow(&layout.dir.join("bound.pem")).unwrap();
+    let bound = site.lab.client(1).unwrap().with_credentials(Some(credentials));
+    let read =
+        client::api::ReadSnapshotRequest { snapshot_id: snapshot.clone(), ..Default::default() };
+    let list =
+        client::api::ListRangesRequest { snapshot_id: snapshot.clone(), ..Default::default() };
+    for error in [bound.read_snapshot(&read).await.err(), bound.list_ranges(list).await.err()] {
+        assert!(error.unwrap().message().contains("may not read snapshot"));
+    }
     let restorer = enrol(Subject::Restorer(db.parse().unwrap()), "restorer.pem");
     site.refused(&format!("{restorer} backup upload {snapshot}"), "PermissionDenied");
 
@@ -235,6 +250,7 @@ async fn a_mover_can_do_only_its_own_work() {
     let attempts = async move {
         let client =
             client::Client::new([address])?.with_credentials(Some(Credentials::follow(&file)?));
+        assert!(client.get_volume(&other).await.unwrap_err().message().contains("may not use"));
         for (volume_id, words) in [(other, "PermissionDenied"), (db, "awaits its restore")] {
             let error = client
                 .restore_volume(&RestoreBegin {

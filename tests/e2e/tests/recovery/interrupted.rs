@@ -17,7 +17,7 @@ async fn interrupt(lab: &Lab, node: u64, line: &str, done: &str) {
     let mut delay = Duration::from_millis(5);
     while delay < e2e::TIMEOUT {
         let mut command = Command::new(lab.programs.join(daemons::HOLDFAST));
-        command.args(line.split(' ')).arg("--yes").env("HOLDFAST_ENDPOINTS", lab.endpoints());
+        command.args(line.split(' ')).arg("--yes").envs(lab.variables());
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         tokio::time::sleep(delay).await;
         child.kill().unwrap();

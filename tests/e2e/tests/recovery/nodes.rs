@@ -33,6 +33,21 @@ async fn resynced_in_place(lab: &Lab, db: &str, before: &client::api::Volume) {
     assert_eq!(ids(&client.get_volume(db).await.unwrap()), ids(before));
 }
 
+/// Node 4, which runs on the machine of node 2, replaces that node only once an administrator agrees.
+async fn approve_node_4(lab: &Lab) {
+    let address = lab.layout.control_address(2);
+    let command = format!("node add 4 --name NAME --control-address {address}");
+    let client = lab.client(1).unwrap();
+    let is_asked = async || Ok(holdfast(lab, &["events"])?.contains(&command));
+    eventually("the request for approval", is_asked).await.unwrap();
+    assert!(client.get_cluster().await.unwrap().removed_nodes.is_empty());
+    let is_replaced = async || {
+        holdfast(lab, &Vec::from_iter(command.replace("NAME", "n4").split(' ')))?;
+        Ok(client.get_cluster().await?.removed_nodes == [2])
+    };
+    eventually("the replacement", is_replaced).await.unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
     let lab = lab(3).await.unwrap();
@@ -60,6 +75,9 @@ async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
         write(&lab, 1, &db, byte).await;
         accident();
         lab.start(2).unwrap();
+        if lab.layout.credentials(4).exists() {
+            approve_node_4(&lab).await;
+        }
         resynced_in_place(&lab, &db, &before).await;
         healthy(&lab).await;
         assert_eq!(read(&lab, 1, &single).await, 9);

@@ -24,7 +24,7 @@ pub async fn status_says(lab: &Lab, text: &str) -> String {
     let mut printed = String::new();
     let said = eventually(text, async || {
         let mut status = Command::new(lab.programs.join(lab::daemons::HOLDFAST));
-        status.arg("status").env("HOLDFAST_ENDPOINTS", lab.endpoints());
+        status.arg("status").envs(lab.variables());
         printed = String::from_utf8(status.output()?.stdout)?;
         Ok(printed.contains(text))
     })

@@ -3,6 +3,7 @@
 
 use super::fixture::{
     Load, greeting, hello, in_hub, is_refused, parse_credentials, tcp_client, text, wait_for_event,
+    wait_until_finalized,
 };
 use anyhow::{Result, ensure};
 use client::api::peer_client::PeerClient;
@@ -38,7 +39,7 @@ fn open_replica(
 }
 
 /// The reply of node 1 to `hello` followed by a seal request.
-fn answer(lab: &TestLab, credentials: Option<Credentials>, hello: Hello) -> Result<Reply> {
+pub fn answer(lab: &TestLab, credentials: Option<Credentials>, hello: Hello) -> Result<Reply> {
     let output = greeting(hello);
     let address = lab.layout.data_address(1);
     let talk = async move {
@@ -74,7 +75,7 @@ fn blames_certificate(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(WireError::Refused { reason }) if reason.contains("certificate"))
 }
 
-fn is_not_granted(reply: &Reply) -> bool {
+pub fn is_not_granted(reply: &Reply) -> bool {
     matches!(reply, Reply::Failed(WireError::Refused { reason }) if reason.contains("not granted"))
 }
 
@@ -172,6 +173,7 @@ async fn unauthenticated_peers_are_rejected_and_io_continues() {
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_grants_only_its_role_until_the_node_is_removed() {
     let lab = lab(3).await.unwrap();
+    wait_until_finalized(&lab).await;
     let guarded = volume(&lab, "guarded", 16 << 20).await.unwrap();
     let spare =
         (2..=3).find(|node| guarded.replicas.iter().all(|replica| replica.node != *node)).unwrap();
@@ -179,11 +181,13 @@ async fn certificate_grants_only_its_role_until_the_node_is_removed() {
     // The columns are: read, delete a volume, remove a node, detach, attach, send node 1's
     // heartbeat (x = allowed). The flag says whether the subject may read metrics.
     let rights = [
-        (Subject::Node(NodeId(spare)), "xxxx--", false),
-        (Subject::Administrator, "xxxx--", true),
+        (Subject::Node(NodeId(spare)), "x-----", false),
+        (Subject::Administrator, "xxxxx-", true),
         (Subject::Controller, "xx----", false),
         (Subject::Failover, "x-x---", false),
         (Subject::Observer, "x-----", true),
+        (Subject::Operator, "x-----", false),
+        (Subject::Web, "x-----", false),
         (Subject::Scraper, "------", true),
     ];
     let pems = rights.map(|(subject, ..)| ca.issue(lab.cluster.parse().unwrap(), subject).unwrap());
@@ -211,7 +215,7 @@ async fn certificate_grants_only_its_role_until_the_node_is_removed() {
                 client.delete_volume(&nothing).await.err(),
                 client.remove_node(99).await.err(),
                 client.detach_volume(&id).await.err(),
-                client.attach_volume(&id, "").await.err(),
+                client.attach_volume(&nothing, "").await.err(),
                 client.heartbeat(another).await.err(),
             ];
             let cells = errors.map(|error| if denied(error) { '-' } else { 'x' });

@@ -53,6 +53,7 @@ async fn ca_rotates_under_load_and_cluster_recovers_from_expired_certificates() 
     registrar.init(&settings).unwrap();
     holdfast(&lab, &format!("ca rotate --dir {}", layout.ca().display())).unwrap();
     let new = registrar.ca().unwrap();
+    lab::ca::certify_user(layout).unwrap();
     for node in 1..=3 {
         let changed = |tls: Tls| tls.ca == new.fingerprint() && !tls.trusts_previous_ca;
         eventually("only the new CA is trusted", async || Ok(changed(tls(&lab, node).await)))
@@ -67,7 +68,7 @@ async fn ca_rotates_under_load_and_cluster_recovers_from_expired_certificates() 
             .unwrap();
     }
     // An engine also drops the link to a stalled disk, which happens on a busy machine.
-    let kept = connections(&lab, port) == links;
+    let later = connections(&lab, port);
     assert!(is_refused(&lab, 1, Some(old)));
     let admin = format!(
         "--credentials {} --endpoints {}",
@@ -84,7 +85,10 @@ async fn ca_rotates_under_load_and_cluster_recovers_from_expired_certificates() 
     eventually("metrics under the new CA", read).await.unwrap();
     let id = load.id.clone();
     let stamped = load.end(&lab).await;
-    assert!(kept || stamped.longest_stall_ms >= 1000, "a connection broke");
+    assert!(
+        later == links || stamped.longest_stall_ms >= 1000,
+        "a connection broke: {links:?}, {later:?}"
+    );
 
     // All certificates have expired, as after weeks without power.
     let expired = new.with_lifetime(Duration::ZERO);

@@ -69,9 +69,8 @@ async fn sectors_restart_expansion_and_clone(lab: &TestLab) {
     let stamper = Stamper::in_sector(3, &device, 64).unwrap();
     wait_for_progress(&stamper).await;
     let piped = format!(
-        "cat {second} {first} | {}/holdfast --endpoints unix://{} volume change-key {} --key-file - --previous-key-file -",
-        lab::daemons::programs().unwrap().display(),
-        lab.layout.control_socket(1).display(),
+        "{}\ncat {second} {first} | holdfast volume change-key {} --key-file - --previous-key-file -",
+        lab.shell_environment(),
         created["volume_id"]
     );
     run("sh", &["-c", &piped]).unwrap();

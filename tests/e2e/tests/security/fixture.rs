@@ -1,7 +1,7 @@
 //! Helpers shared by the security tests.
 
 use anyhow::Result;
-use client::api::{CreateVolumeRequest, Event, Volume};
+use client::api::{ClusterView, CreateVolumeRequest, Event, Volume};
 use client::credentials::{Credentials, TlsIdentity};
 use client::{Client, Endpoint};
 use e2e::{Stamped, Stamper, TestLab, differing_blocks, eventually, in_namespace, in_sync};
@@ -49,8 +49,8 @@ pub fn is_refused(lab: &TestLab, node: u64, credentials: Option<Credentials>) ->
 /// Runs `holdfast --json ARGS` in the hub namespace and parses its output.
 pub fn holdfast(lab: &TestLab, args: &str) -> Result<Value> {
     let program = lab.programs.join(lab::daemons::HOLDFAST);
-    let line =
-        format!("HOLDFAST_ENDPOINTS={} {} --json {args}", lab.endpoints(), program.display());
+    let variables = lab.variables().map(|(name, value)| format!("{name}={value}")).join(" ");
+    let line = format!("{variables} {} --json {args}", program.display());
     let run = move || lab::exec::run("env", &line.split_whitespace().collect::<Vec<_>>());
     Ok(serde_json::from_str(&in_namespace(&lab.layout.hub(), run)?)?)
 }
@@ -83,6 +83,17 @@ pub fn greeting(hello: Hello) -> Vec<u8> {
         bytes.extend(encoded.payload.iter().flat_map(|payload| payload.as_slice()));
     }
     bytes
+}
+
+/// Waits until all nodes of a new cluster have its newest version, with which they lose their former rights.
+pub async fn wait_until_finalized(lab: &TestLab) {
+    for node in 1..=lab.nodes {
+        let is_finalized = async || {
+            let own_view = lab.local_client(node)?.view_cluster(ClusterView::Members).await?;
+            Ok(own_view.version == metadata::Versions::SUPPORTED.newest.0)
+        };
+        eventually("the newest cluster version", is_finalized).await.unwrap();
+    }
 }
 
 /// Waits until node 1 has an event of this kind whose message contains `text`.

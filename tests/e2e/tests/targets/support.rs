@@ -73,8 +73,7 @@ impl Attached {
 /// All that `holdfast` prints, whatever its exit status.
 pub fn output(lab: &Lab, args: &str) -> String {
     let mut command = Command::new(lab.programs.join(daemons::HOLDFAST));
-    let output =
-        command.args(args.split(' ')).env("HOLDFAST_ENDPOINTS", lab.endpoints()).output().unwrap();
+    let output = command.args(args.split(' ')).envs(lab.variables()).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
 }
 

@@ -29,6 +29,13 @@ fn with_database(cluster: &Fixture, accident: impl FnOnce()) {
     kubectl(cluster, &format!("delete storageclass {NAME}"));
 }
 
+/// Runs the command that an event gives for the node `name`.
+fn approve_replacement(cluster: &Fixture, name: &str) {
+    let command =
+        format!("holdfast events | grep -o 'node add [0-9]* --name {name} [^`]*' | tail -1");
+    says(cluster, &format!("$({command}) && echo approved"), "approved\n");
+}
+
 #[test]
 fn reinstalled_node_brings_its_only_replica_back() {
     let Some(cluster) = lab("reinstalled_node_brings_its_only_replica_back") else { return };
@@ -60,6 +67,7 @@ fn renamed_node_takes_its_pool_along() {
             "name=renamed; mount --bind /var/kubeconfig /run/node/kubeconfig",
         );
         reboot("n3");
+        approve_replacement(&cluster, "renamed");
         says(&cluster, "status", "holdfast adopt");
         assert!(
             runbook(&cluster, "A node was renamed, or its disk was moved", 0).contains("renamed")
@@ -68,6 +76,8 @@ fn renamed_node_takes_its_pool_along() {
     });
     // The registry still has the old name, with a number that the cluster has removed.
     reboot("renamed");
+    says(&cluster, "node admit n3", "node n3 admitted");
+    approve_replacement(&cluster, "n3");
     says(&cluster, "why node/n3", "no problems found");
     healthy(&cluster);
 }

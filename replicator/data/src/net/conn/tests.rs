@@ -81,7 +81,7 @@ fn exchange(offload: [bool; 2]) {
         ends.iter_mut().filter_map(|end| end.tls.as_mut()).for_each(|it| it.change_keys());
     }
     let removed = RemovedNodes::default();
-    removed.insert(NodeId(1));
+    removed.replace([NodeId(1)].into());
     assert_eq!(ends.each_ref().map(|end| end.is_admitted(&removed)), [true, false]);
     ends[0].close(ring);
     while !ends.iter().all(Conn::is_finished) {

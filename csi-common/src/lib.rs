@@ -26,7 +26,7 @@ pub use check::{
     Access, Capability, FsType, MAX_PATH, Mode, capability, non_empty, path, snapshot_id_in,
     volume_id, volume_id_in,
 };
-pub use config::{ConfigError, read_config};
+pub use config::{ConfigError, log_to_stderr, read_config};
 pub use error::{RequestError, from_client};
 pub use failover_delay::{FAILOVER_DELAY, failover_delay};
 pub use identity::{Identity, PLUGIN_NAME, Readiness};

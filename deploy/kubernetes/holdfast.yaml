@@ -18,6 +18,41 @@ metadata:
   # Storage needs devices and mounts; see the comments at each securityContext.
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", pod-security.kubernetes.io/enforce: privileged}
 ---
+# Source: holdfast/templates/95-network.yaml
+# Closes all ports of Holdfast's pods except those below. A port's name matches only the pods that declare it, so the CA, the guards and
+# the movers accept no connection but kubelet's probes. NetworkPolicies do not apply to holdfast-node, which uses the host's network.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: holdfast
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: holdfast}
+    matchExpressions: [{key: app.kubernetes.io/component, operator: NotIn, values: [node]}]
+  policyTypes: [Ingress]
+  ingress:
+  - ports: [{port: placement}]
+  - ports: [{port: metrics}]
+  - ports: [{port: web}]
+  - ports: [{port: metadata}]
+  - ports: [{port: placement}]
+    from: [{podSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: guard}}}]
+---
+# Source: holdfast/templates/95-network.yaml
+# The fd store is privileged, and needs no network.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: holdfast-devices
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  podSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
+  policyTypes: [Egress]
+
+---
 # Source: holdfast/templates/40-controller.yaml
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -28,11 +63,41 @@ metadata:
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
-  # Controllers that do not work must not block a drain.
+  # Pods that do not work must not block a drain.
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
 ---
+# Source: holdfast/templates/45-web.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: holdfast-web
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  # Allows draining one node while another is down.
+  maxUnavailable: "50%"
+  # Pods that do not work must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}}
+---
 # Source: holdfast/templates/20-rbac.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-controller
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+---
+# Source: holdfast/templates/27-node-rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -40,11 +105,32 @@ metadata:
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
-# Source: holdfast/templates/20-rbac.yaml
+# Source: holdfast/templates/45-web.yaml
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: holdfast-controller
+  name: holdfast-web
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+---
+# Source: holdfast/templates/25-ca.yaml
+# The CA publishes its fingerprint, the cluster's id and the owners of the node ids here. A pod whose certificate is from another CA
+# requests a new one.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+---
+# Source: holdfast/templates/25-ca.yaml
+# The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/security.md).
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-admissions
+  # Revocations must last as long as the CA's Secret, which Helm does not delete.
+  annotations: {helm.sh/resource-policy: keep}
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
@@ -58,16 +144,6 @@ metadata:
 data:
   pools.json: |
     {"default":[{"file":"pool","size":"20Gi"}],"nodes":{},"zones":{}}
----
-# Source: holdfast/templates/40-controller.yaml
-# The controllers publish the CA's fingerprint here. A node whose certificate is from another CA
-# requests a new one.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: holdfast-ca
-  namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 ---
 # Source: holdfast/templates/42-guard.yaml
 # The controllers record here which nodes have been drained.
@@ -422,32 +498,8 @@ spec:
                 lostBlocks: {type: integer, description: Blocks of 4 KiB that no replica could read.}
 ---
 # Source: holdfast/templates/20-rbac.yaml
-# A node requests its certificate with a CertificateSigningRequest, in which the API server records
-# the requester.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-rules:
-- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
----
-# Source: holdfast/templates/20-rbac.yaml
-# The controllers may sign node certificates only.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-rules:
-- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
-- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [patch]}
-- {apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [holdfast.dev/node], verbs: [approve, sign]}
----
-# Source: holdfast/templates/20-rbac.yaml
 # The failover controller watches nodes and volumes, taints down nodes, deletes their pods, and
-# emits Events. The admission webhook watches pods and adds its certificate to its own
-# configuration.
+# emits Events. The admission policies restrict what this role and the others below may write.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -455,12 +507,11 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
-- {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
+- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [list, watch, patch]}
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
-- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
 ---
 # Source: holdfast/templates/20-rbac.yaml
 # csi-provisioner and csi-resizer: the permissions that their documentation lists for drivers
@@ -474,18 +525,106 @@ rules:
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update, patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [update, patch]}
-- {apiGroups: [""], resources: [pods, nodes], verbs: [get, list, watch]}
-- {apiGroups: [""], resources: [events], verbs: [list, watch, create, update, patch]}
+- {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [events], verbs: [list, create, patch]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses, csinodes, volumeattributesclasses], verbs: [get, list, watch]}
 ---
+# Source: holdfast/templates/25-ca.yaml
+# The CA answers the requests of its own signers, and asks RBAC for the roles of users.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-ca
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [update]}
+- {apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [holdfast.dev/node, holdfast.dev/user], verbs: [approve, sign]}
+- {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+---
+# Source: holdfast/templates/25-ca.yaml
+# The other Deployments request their certificates, and notice a new CA.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-ca-client
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
+---
+# Source: holdfast/templates/26-users.yaml
+# For users of the CLI, together with the Role holdfast-relay (docs/security.md).
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-administrator
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+# The CA asks for these verbs before it signs the user's request.
+- {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate, administer]}
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
+# To find Holdfast's namespace.
+- {apiGroups: [rbac.authorization.k8s.io], resources: [clusterrolebindings], resourceNames: [holdfast-node], verbs: [list]}
+# For `status`.
+- {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
+# For `why`, `support`, `volume revert` and `backup create`. An observer lacks these, because the pods of tenants may contain passwords.
+- {apiGroups: [""], resources: [pods, events], verbs: [list]}
+- {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list]}
+# For `backup list`, `create` and `restore`.
+- {apiGroups: [holdfast.dev], resources: [backuplistings], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backupschedules, backuptargets], verbs: [patch]}
+- {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, create, delete]}
+- {apiGroups: [""], resources: [namespaces], verbs: [get]}
+# For `node admit`.
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions], verbs: [get, patch]}
+---
+# Source: holdfast/templates/26-users.yaml
+# For users of the CLI, together with the Role holdfast-relay (docs/security.md).
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-observer
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+# The CA asks for these verbs before it signs the user's request.
+- {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
+# To find Holdfast's namespace.
+- {apiGroups: [rbac.authorization.k8s.io], resources: [clusterrolebindings], resourceNames: [holdfast-node], verbs: [list]}
+# For `status`.
+- {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
+
+---
+# Source: holdfast/templates/27-node-rbac.yaml
+# A node requests its certificate with a CertificateSigningRequest, in which the API server records
+# the requester.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: holdfast-node
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
+---
 # Source: holdfast/templates/45-web.yaml
-# The controllers authenticate and authorize the users of the web UI through the API server.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-web
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
+# The placement webhook watches the cluster, warns about pods that cannot fail over, and publishes its certificate.
+- {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
+- {apiGroups: [""], resources: [pods, persistentvolumes], verbs: [list, watch]}
+- {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
+- {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, backuplistings, backuprestores], verbs: [list]}
+# The API server authenticates and authorizes the users of the web UI.
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
 ---
@@ -500,8 +639,8 @@ rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
 # Source: holdfast/templates/45-web.yaml
-# Bind this role to users who may also perform actions. Claims and snapshots are created and
-# expanded with the user's own token.
+# Bind this role to users who may also perform actions. The user's own token changes claims and snapshots, and requests
+# the certificate for each action.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -511,6 +650,7 @@ rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch]}
 - {apiGroups: [snapshot.storage.k8s.io], resources: [volumesnapshots], verbs: [create]}
+- {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 
 ---
 # Source: holdfast/templates/80-backups.yaml
@@ -546,26 +686,6 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
-subjects:
-- {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
----
-# Source: holdfast/templates/20-rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
-  name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
-subjects:
-- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
----
-# Source: holdfast/templates/20-rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRoleBinding
-metadata:
   name: holdfast-failover
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-failover}
@@ -582,6 +702,37 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-ca
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
+subjects:
+- {kind: ServiceAccount, name: holdfast-ca, namespace: holdfast-system}
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-ca-client
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca-client}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
+- {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
+---
+# Source: holdfast/templates/27-node-rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: holdfast-node
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
+subjects:
+- {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
+---
 # Source: holdfast/templates/45-web.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -590,7 +741,7 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-web}
 subjects:
-- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
+- {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
 ---
 # Source: holdfast/templates/80-backups.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -603,6 +754,45 @@ subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
 # Source: holdfast/templates/20-rbac.yaml
+# Namespaced permissions. The sidecars elect leaders, and csi-provisioner publishes capacity objects
+# owned by its Deployment.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-controller
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
+- {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
+- {apiGroups: [""], resources: [pods], verbs: [get]}
+- {apiGroups: [apps], resources: [replicasets], verbs: [get]}
+---
+# Source: holdfast/templates/25-ca.yaml
+# It keeps its key in one Secret and Prometheus' certificate in another.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [""], resources: [secrets], verbs: [create]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics], verbs: [get, update]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions, holdfast-registry], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, update]}
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-ca-client
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
+---
+# Source: holdfast/templates/27-node-rbac.yaml
 # A node uses the registry, in which nodes agree on their IDs and the initial voters, and reads the
 # CA's fingerprint and the number of nodes. RBAC cannot restrict `create` to a name.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -617,28 +807,22 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
 ---
-# Source: holdfast/templates/20-rbac.yaml
-# Namespaced permissions. The sidecars elect leaders, and csi-provisioner publishes capacity objects
-# owned by its Deployment. The CA keeps its key in one Secret and Prometheus' certificate in
-# another, and reads the cluster ID from the registry. RBAC cannot restrict `create` to a name.
+# Source: holdfast/templates/28-relay.yaml
+# Lets a user's `holdfast` reach the nodes through one of their pods (docs/operating.md). Any other command in
+# such a pod would be root on the node, so the last rule puts this role's users under the policy below.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: holdfast-controller
+  name: holdfast-relay
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 rules:
-- {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, list, watch, create, update, patch, delete]}
-- {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
-- {apiGroups: [""], resources: [pods], verbs: [get]}
-- {apiGroups: [apps], resources: [replicasets], verbs: [get]}
-- {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics], verbs: [get, update]}
-- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get]}
-- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, patch]}
+- {apiGroups: [""], resources: [pods], verbs: [get, list]}
+- {apiGroups: [""], resources: [pods/exec], verbs: [create, get]}
+- {apiGroups: [holdfast.dev], resources: [relays], verbs: [use]}
 ---
 # Source: holdfast/templates/42-guard.yaml
-# RBAC cannot restrict `create` to a name.
+# RBAC cannot restrict `create`, so admission policies do.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -651,6 +835,18 @@ rules:
 - {apiGroups: [""], resources: [pods], verbs: [create]}
 - {apiGroups: [policy], resources: [poddisruptionbudgets], verbs: [list, create]}
 ---
+# Source: holdfast/templates/42-guard.yaml
+# The drain webhook records a drain, and deletes the guard. An admission policy refuses it any other pod.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-drain
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+rules:
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-guard], verbs: [get, patch]}
+- {apiGroups: [""], resources: [pods], verbs: [get, delete]}
+---
 # Source: holdfast/templates/80-backups.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -661,20 +857,11 @@ metadata:
 rules:
 - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
 - {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
+# For a mover's certificate. The policy holdfast-secrets restricts the name and the type.
+- {apiGroups: [""], resources: [secrets], verbs: [create]}
 # A mover's result is in its log. Events say why its pod was refused.
 - {apiGroups: [""], resources: [pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [events], verbs: [list]}
----
-# Source: holdfast/templates/20-rbac.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: holdfast-node
-  namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
-subjects:
-- {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
 ---
 # Source: holdfast/templates/20-rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -688,6 +875,40 @@ subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 
 ---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-ca}
+subjects:
+- {kind: ServiceAccount, name: holdfast-ca, namespace: holdfast-system}
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-ca-client
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-ca-client}
+subjects:
+- {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
+- {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
+---
+# Source: holdfast/templates/27-node-rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-node
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
+subjects:
+- {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
+---
 # Source: holdfast/templates/42-guard.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -698,7 +919,17 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-guard}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
-
+---
+# Source: holdfast/templates/42-guard.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-drain
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-drain}
+subjects:
+- {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
 ---
 # Source: holdfast/templates/80-backups.yaml
 apiVersion: rbac.authorization.k8s.io/v1
@@ -711,21 +942,6 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-backup
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
 ---
-# Source: holdfast/templates/40-controller.yaml
-# The admission webhook, which places new pods near their volumes.
-apiVersion: v1
-kind: Service
-metadata:
-  name: holdfast-placement
-  namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
-spec:
-  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
-  ports:
-  - {name: webhook, port: 443, targetPort: placement}
-  # A guard is ready only while it reaches this port. A manifest without drain protection removes the port, so that the guards fail open.
-  - {name: guard, port: 7430, targetPort: placement}
----
 # Source: holdfast/templates/45-web.yaml
 # The web UI over TLS. It is available once a Secret holdfast-web of type kubernetes.io/tls exists
 # (docs/web.md).
@@ -736,10 +952,25 @@ metadata:
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
 spec:
-  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
-  # Each controller keeps its own history of volume statistics.
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
+  # Each pod keeps its own history of volume statistics.
   sessionAffinity: ClientIP
   ports: [{name: https, port: 443, targetPort: web, appProtocol: https}]
+---
+# Source: holdfast/templates/46-webhooks.yaml
+# The admission webhook, which places new pods near their volumes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: holdfast-placement
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
+  ports:
+  - {name: webhook, port: 443, targetPort: placement}
+  # A guard is ready only while it reaches this port. A manifest without drain protection removes the port, so that the guards fail open.
+  - {name: guard, port: 7430, targetPort: placement}
 ---
 # Source: holdfast/templates/30-node.yaml
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
@@ -845,10 +1076,12 @@ spec:
         - --rebalance-after-seconds=300
         - --finalize-after-seconds=600
         - --buffer-mib=96
-        # With these, `kubectl exec … -- holdfast cluster status` connects to this node.
+        # With these, `kubectl exec … -- holdfast cluster status` connects to this node, with the node's permissions.
         env:
         - {name: HOLDFAST_ENDPOINTS, value: "unix:///var/lib/holdfast/control.sock"}
         - {name: HOLDFAST_CREDENTIALS, value: "/var/lib/holdfast/credentials.pem"}
+        # Tells the administrator's `holdfast` that this pod can relay its connections.
+        - {name: HOLDFAST_NODE_POD, value: "true"}
         - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
@@ -918,6 +1151,47 @@ spec:
       - {name: tmp, emptyDir: {}}
 
 ---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-ca
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: ca}
+spec:
+  replicas: 2
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: ca}}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
+  template:
+    metadata:
+      labels: {"app.kubernetes.io/component":"ca","app.kubernetes.io/name":"holdfast"}
+      annotations: {}
+    spec:
+      serviceAccountName: holdfast-ca
+      priorityClassName: holdfast-controller
+      imagePullSecrets: []
+      # A controller needs a replicator on its own node.
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      affinity: {}
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+      # One of them must survive the failure of a node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
+      topologySpreadConstraints:
+      - maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: DoNotSchedule
+        matchLabelKeys: [pod-template-hash]
+        labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: ca}}
+      tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"},{"key":"holdfast.dev/fenced","operator":"Exists"},{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":20},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":20}]
+      containers:
+      - name: ca
+        image: localhost/holdfast:0.3.0
+        imagePullPolicy: IfNotPresent
+        terminationMessagePolicy: FallbackToLogsOnError
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        command: [/usr/bin/holdfast-controller, ca, --namespace=holdfast-system, "--log=info"]
+        resources: {"requests":{"cpu":"5m","memory":"16Mi"}}
+
+---
 # Source: holdfast/templates/40-controller.yaml
 apiVersion: apps/v1
 kind: Deployment
@@ -941,7 +1215,7 @@ spec:
       nodeSelector: {"kubernetes.io/os":"linux"}
       affinity: {}
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
-      # Failover needs a controller on a surviving node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
+      # One of them must survive the failure of a node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
@@ -949,8 +1223,6 @@ spec:
         matchLabelKeys: [pod-template-hash]
         labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
       tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"}]
-      volumes:
-      - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
       - name: controller
         image: localhost/holdfast:0.3.0
@@ -960,21 +1232,11 @@ spec:
         - /usr/bin/holdfast-controller
         # All containers of a pod share /dev/shm. With an emptyDir, `kubectl drain` would require --delete-emptydir-data.
         - --endpoint=unix:///dev/shm/controller.sock
-        - --csi-credentials=/dev/shm/csi.pem
         - --replicators=$(HOST_IP)
-        - --ca-namespace=holdfast-system
-        - --failover=on
+        - --namespace=holdfast-system
         - --backups=on
         - --node-name=$(NODE_NAME)
-        - --metrics=[::]:7427
-        - --metrics-scheme=https
-        - --placement=[::]:7430
-        - --placement-name=holdfast-placement.holdfast-system.svc
         - --drain-protection=on
-        # Plain HTTP, only for `kubectl port-forward`.
-        - --web=127.0.0.1:7440
-        - --web-tls=[::]:7443
-        - --web-certificate=/etc/holdfast-web
         - --log=info
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -982,8 +1244,12 @@ spec:
         # No container of this pod needs access to the host.
         securityContext: &none {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
-        ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
-        volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
+        # A rolling update keeps the old pods until the CA has served a new one.
+        startupProbe:
+          exec: {command: [/usr/bin/holdfast-controller, has-certificate, /dev/shm/failover.pem]}
+          periodSeconds: 2
+          timeoutSeconds: 5
+          failureThreshold: 1000000
         # The probe also fails while Raft has no quorum, which a restart does not fix. Hence the high threshold: kubelet restarts a container that has run for 10 minutes without back-off.
         livenessProbe:
           exec: {command: [/usr/bin/holdfast-controller, --probe, --endpoint=unix:///dev/shm/controller.sock]}
@@ -1049,7 +1315,81 @@ spec:
         resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
 
 ---
-# Source: holdfast/templates/40-controller.yaml
+# Source: holdfast/templates/45-web.yaml
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-web
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: web}
+spec:
+  replicas: 3
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
+  template:
+    metadata:
+      labels: {"app.kubernetes.io/component":"web","app.kubernetes.io/name":"holdfast"}
+      annotations: {}
+    spec:
+      serviceAccountName: holdfast-web
+      priorityClassName: holdfast-controller
+      imagePullSecrets: []
+      # A controller needs a replicator on its own node.
+      nodeSelector: {"kubernetes.io/os":"linux"}
+      affinity: {}
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+      # One of them must survive the failure of a node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
+      topologySpreadConstraints:
+      - maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: DoNotSchedule
+        matchLabelKeys: [pod-template-hash]
+        labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}}
+      tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"}]
+      volumes:
+      - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
+      containers:
+      - name: web
+        image: localhost/holdfast:0.3.0
+        imagePullPolicy: IfNotPresent
+        terminationMessagePolicy: FallbackToLogsOnError
+        securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+        command:
+        - /usr/bin/holdfast-controller
+        - web
+        - --endpoint=unix:///dev/shm/web.sock
+        - --replicators=$(HOST_IP)
+        - --namespace=holdfast-system
+        - --node-name=$(NODE_NAME)
+        - --metrics=[::]:7427
+        - --metrics-scheme=https
+        - --placement=[::]:7430
+        - --drain-protection=on
+        # Plain HTTP, only for `kubectl port-forward`.
+        - --web=127.0.0.1:7440
+        - --web-tls=[::]:7443
+        - --web-certificate=/etc/holdfast-web
+        - --log=info
+        env:
+        - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+        - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+        resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
+        ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
+        volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
+        # The Services send no request to a pod that cannot read the cluster for lack of a certificate.
+        startupProbe:
+          exec: {command: [/usr/bin/holdfast-controller, has-certificate, /dev/shm/web.pem]}
+          periodSeconds: 2
+          timeoutSeconds: 5
+          failureThreshold: 1000000
+        # As for the controllers, a restart follows only after 10 minutes.
+        livenessProbe:
+          exec: {command: [/usr/bin/holdfast-controller, --probe, --endpoint=unix:///dev/shm/web.sock]}
+          periodSeconds: 60
+          timeoutSeconds: 5
+          failureThreshold: 12
+---
+# Source: holdfast/templates/46-webhooks.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
@@ -1062,18 +1402,21 @@ webhooks:
   # The webhook is optional: without an answer the pod is scheduled as usual.
   failurePolicy: Ignore
   timeoutSeconds: 1
-  # Each holdfast-controller adds its own certificate to caBundle.
+  # Each holdfast-web pod adds its own certificate to caBundle.
   clientConfig:
     service: {name: holdfast-placement, namespace: holdfast-system}
   rules:
   - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
+  # A webhook can change any field of a pod, so it does not see the namespaces whose pods control the cluster.
+  namespaceSelector:
+    matchExpressions: [{key: kubernetes.io/metadata.name, operator: NotIn, values: [kube-system, "holdfast-system"]}]
   matchConditions:
   - name: has-a-claim
     expression: has(object.spec.volumes) && object.spec.volumes.exists(volume, has(volume.persistentVolumeClaim))
 - name: drain.holdfast.dev
   admissionReviewVersions: [v1]
   sideEffects: NoneOnDryRun
-  # Without an answer, the guard's PodDisruptionBudget refuses the eviction for as long as any controller runs.
+  # Without an answer, the guard's PodDisruptionBudget refuses the eviction for as long as any holdfast-web pod runs.
   failurePolicy: Ignore
   timeoutSeconds: 8
   clientConfig:
@@ -1096,6 +1439,7 @@ webhooks:
   objectSelector: {matchLabels: {app.kubernetes.io/component: guard}}
   rules:
   - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE], scope: Namespaced}
+
 ---
 # Source: holdfast/templates/10-driver.yaml
 apiVersion: storage.k8s.io/v1
@@ -1114,7 +1458,7 @@ spec:
   volumeLifecycleModes: [Persistent]
 ---
 # Source: holdfast/templates/42-guard.yaml
-# The controllers keep a pod from this template on each node. A drain has to evict it, and waits until they allow that.
+# The controllers keep a pod from this template on each node. A drain has to evict it, and waits until the webhook allows that.
 apiVersion: v1
 kind: PodTemplate
 metadata:
@@ -1138,10 +1482,10 @@ template:
     - name: guard
       image: localhost/holdfast:0.3.0
       imagePullPolicy: IfNotPresent
-      command: [/usr/bin/holdfast-controller, --guard=$(HOLDFAST_PLACEMENT_SERVICE_HOST)]
+      command: [/usr/bin/holdfast-controller, guard, $(HOLDFAST_PLACEMENT_SERVICE_HOST)]
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
-      # The port closes when no controller has been reachable for 30 s. An unready guard can be evicted.
+      # The port closes when no holdfast-web pod has been reachable for 30 s. An unready guard can be evicted.
       readinessProbe: {tcpSocket: {port: 7431}, periodSeconds: 3, timeoutSeconds: 3}
 ---
 # Source: holdfast/templates/80-backups.yaml
@@ -1187,3 +1531,664 @@ template:
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
       volumeMounts: [{name: certificate, mountPath: /certificate, readOnly: true}, {name: secret, mountPath: /secret, readOnly: true}]
+
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-signing-requests
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-node","system:serviceaccount:holdfast-system:holdfast-controller","system:serviceaccount:holdfast-system:holdfast-web"]
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [certificates.k8s.io], apiVersions: [v1], resources: [certificatesigningrequests], operations: [CREATE]}
+  validations:
+  - expression: object.spec.signerName == "holdfast.dev/node"
+    message: the signer must be holdfast.dev/node
+---
+# Source: holdfast/templates/25-ca.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-secrets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-ca","system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [CREATE]}
+  validations:
+  - expression: object.type == "Opaque"
+    message: the type must be Opaque
+  - expression: >-
+      request.userInfo.username.endsWith(":holdfast-ca")
+      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics"]
+      : object.metadata.name.matches("^holdfast-(backup|restore)-[0-9a-f]{12}$")
+    message: the CA creates only its own Secrets, and the controllers only those of movers
+---
+# Source: holdfast/templates/27-node-rbac.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-registry
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-node"]
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], operations: [CREATE, UPDATE]}
+  variables:
+  - name: ownPrefix
+    expression: request.userInfo.extra['authentication.kubernetes.io/node-name'][0] + '"'
+  # The fields before `last`, and the rest.
+  - name: newHead
+    expression: |-
+      object.data['registry.json'].split('\n  "last": ', 2)
+  # The value of `last`, and the rest.
+  - name: newLast
+    expression: |-
+      variables.newHead[1].split(',\n  "nodes": {\n    "', 2)
+  # The entries, and what follows them.
+  - name: newNodes
+    expression: variables.newLast[1].split('\n  }', 2)
+  - name: newEntries
+    expression: (variables.newNodes[0] + ',').split('\n    "')
+  - name: newOthers
+    expression: |-
+      variables.newEntries.filter(entry, !entry.startsWith(variables.ownPrefix) && !entry.contains('"address": ""'))
+  # The fields before `last`, and the rest.
+  - name: oldHead
+    expression: |-
+      oldObject.data['registry.json'].split('\n  "last": ', 2)
+  # The value of `last`, and the rest.
+  - name: oldLast
+    expression: |-
+      variables.oldHead[1].split(',\n  "nodes": {\n    "', 2)
+  # The entries, and what follows them.
+  - name: oldNodes
+    expression: variables.oldLast[1].split('\n  }', 2)
+  - name: oldEntries
+    expression: (variables.oldNodes[0] + ',').split('\n    "')
+  - name: oldOthers
+    expression: |-
+      variables.oldEntries.filter(entry, !entry.startsWith(variables.ownPrefix) && !entry.contains('"address": ""'))
+  - name: changed
+    expression: |-
+      variables.newEntries.filter(entry,
+        (entry.startsWith(variables.ownPrefix) || entry.contains('"address": ""')) && !(entry in variables.oldEntries))
+  - name: isUndecided
+    expression: |-
+      oldObject == null || variables.oldHead[0].endsWith('"recreated": false,\n  "initial_voters": [],')
+  validations:
+  - expression: object.metadata.name == "holdfast-registry"
+    message: a node writes only the ConfigMap holdfast-registry
+  - expression: "!has(object.immutable) && !has(object.metadata.ownerReferences) && !has(object.metadata.finalizers)"
+    message: the registry must not be immutable, or have owners or finalizers
+  - expression: variables.isUndecided || (variables.newHead[0] == variables.oldHead[0] && variables.newNodes[1] == variables.oldNodes[1])
+    message: the cluster and its initial voters must not change
+  - expression: |-
+      variables.isUndecided || (variables.newLast[0].matches('^[1-9][0-9]*$')
+        && int(variables.newLast[0]) >= int(variables.oldLast[0]) && int(variables.newLast[0]) < int(variables.oldLast[0]) + 1000000)
+    message: the last node id must not decrease, or increase by a million
+  - expression: |-
+      variables.isUndecided || (variables.newOthers == variables.oldOthers
+        && variables.changed.map(entry, entry.split('"')[0] + '"').all(name, !variables.oldOthers.exists(other, other.startsWith(name))))
+    message: the entries of other nodes must not change
+  - expression: |-
+      variables.isUndecided || variables.changed.all(entry, entry.matches(
+        '^[-.a-z0-9]{1,253}": [{]\n {6}"number": [1-9][0-9]{0,17},\n {6}"address": "[.:0-9a-f]{0,45}",\n {6}"prepared": (true|false),\n {6}"may_bootstrap": (true|false)\n {4}[}],$'))
+    message: an entry is malformed
+
+---
+# Source: holdfast/templates/28-relay.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-relay
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], operations: [CONNECT], resources: [pods/exec]}
+  matchConditions:
+  - name: has-the-role
+    expression: authorizer.group('holdfast.dev').resource('relays').namespace(request.namespace).check('use').allowed()
+  # A user who may create pods in this namespace is root on the nodes already.
+  - name: is-not-root
+    expression: "!authorizer.group('').resource('pods').namespace(request.namespace).check('create').allowed()"
+  variables:
+  - {name: command, expression: "object.?container.orValue('') == 'replicator' ? object.command.join(' ') : ''"}
+  # `gather` is the diagnosis without a certificate, so the verb that the CA would ask for is checked here.
+  - {name: verb, expression: "variables.command.contains('everything') ? 'administer' : 'view'"}
+  validations:
+  - expression: >-
+      variables.command == 'holdfast relay' ||
+      variables.command.matches('^holdfast gather (summary|volumes|everything)( --timeout=[0-9]+)?$') &&
+      authorizer.group('holdfast.dev').resource('clusters').check(variables.verb).allowed()
+    message: the role holdfast-relay allows only the relay of the `holdfast` command line, in a node's pod
+
+---
+# Source: holdfast/templates/42-guard.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-budgets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [policy], apiVersions: [v1], resources: [poddisruptionbudgets], operations: [CREATE]}]
+  validations:
+  - message: a budget may select only a guard
+    expression: object.spec.?selector.matchLabels["holdfast.dev/guard"].hasValue()
+
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-taint
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}]
+  validations:
+  - message: only the taints of a node may change
+    expression: >-
+      object.?metadata.labels == oldObject.?metadata.labels && object.?metadata.annotations == oldObject.?metadata.annotations && object.?metadata.finalizers == oldObject.?metadata.finalizers && object.?metadata.ownerReferences == oldObject.?metadata.ownerReferences &&
+      object.?spec.unschedulable == oldObject.?spec.unschedulable && object.?spec.podCIDRs == oldObject.?spec.podCIDRs && object.?spec.providerID == oldObject.?spec.providerID && object.?spec.configSource == oldObject.?spec.configSource
+  - message: only the taint holdfast.dev/fenced:NoSchedule may be added
+    expression: >-
+      object.spec.?taints.orValue([]).all(taint,
+      taint in oldObject.spec.?taints.orValue([]) || (taint.key == "holdfast.dev/fenced" && taint.effect == "NoSchedule"))
+  - message: only the taint holdfast.dev/fenced may be removed
+    expression: oldObject.spec.?taints.orValue([]).all(taint, taint in object.spec.?taints.orValue([]) || taint.key == "holdfast.dev/fenced")
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-volumes
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [persistentvolumes], operations: [CREATE, UPDATE, DELETE]}]
+  variables:
+  # A node may read the Secrets of a volume whose claim one of its pods names.
+  - name: secrets
+    expression: >-
+      object == null || !has(object.spec.csi) ? [] :
+      ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"].map(field, dyn(object).spec.csi[?field].hasValue(), dyn(object).spec.csi[field])
+  validations:
+  - message: the PersistentVolume must have the driver csi.holdfast.dev
+    expression: >-
+      [object, oldObject].all(volume, volume == null || volume.spec.?csi.driver.orValue("") == "csi.holdfast.dev")
+  # That provisioner would delete its own volume with the same handle.
+  - message: the PersistentVolume must not be given to another provisioner
+    expression: >-
+      object == null || ["pv.kubernetes.io/provisioned-by", "pv.kubernetes.io/migrated-to"].all(key,
+      object.metadata.?annotations[key].orValue("csi.holdfast.dev") == "csi.holdfast.dev" ||
+      (oldObject != null && object.metadata.?annotations[key] == oldObject.metadata.?annotations[key]))
+  - message: the PersistentVolume must not refer to one of Holdfast's own Secrets
+    expression: >-
+      variables.secrets.all(secret, secret["namespace"] != "holdfast-system" || !secret.name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+  - message: the volume's Secret must be in Holdfast's namespace, in that of its claim unless that is kube-system, or in one of the chart's admissionPolicies.secretNamespaces
+    expression: >-
+      variables.secrets.all(secret,
+      secret["namespace"] in ["holdfast-system"] ||
+      (secret["namespace"] == dyn(object).spec.?claimRef["namespace"].orValue("") && secret["namespace"] != "kube-system") ||
+      (oldObject != null && object.?spec.claimRef == oldObject.?spec.claimRef && object.?spec.csi == oldObject.?spec.csi))
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-claims
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [persistentvolumeclaims, persistentvolumeclaims/status], operations: [CREATE, UPDATE, DELETE]}
+  validations:
+  # A policy cannot look up a claim's class or volume. Kubernetes writes this annotation, unless it binds the claim to an existing volume.
+  - message: the claim belongs to another provisioner; if not, remove its annotation volume.kubernetes.io/storage-provisioner
+    expression: >-
+      oldObject == null ||
+      oldObject.metadata.?annotations["volume.kubernetes.io/storage-provisioner"].orValue("csi.holdfast.dev") == "csi.holdfast.dev"
+  - message: the spec, labels and owners of a claim must not change
+    expression: >-
+      request.operation != "UPDATE" || (object.?spec == oldObject.?spec && object.?metadata.labels == oldObject.?metadata.labels && object.?metadata.ownerReferences == oldObject.?metadata.ownerReferences)
+  # A mover could mount it, and it could be bound to a directory of a host.
+  - message: no claim may be created in Holdfast's namespace; restore into another
+    expression: request.operation != "CREATE" || request.namespace != "holdfast-system"
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-leases
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [coordination.k8s.io], apiVersions: [v1], resources: [leases], operations: [CREATE, UPDATE]}]
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+  validations:
+  - message: the Lease must be that of a sidecar of csi.holdfast.dev
+    expression: object.metadata.name.endsWith("csi-holdfast-dev")
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-webhooks
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-web"]
+  matchConstraints:
+    resourceRules:
+    - {apiGroups: [admissionregistration.k8s.io], apiVersions: [v1], resources: [mutatingwebhookconfigurations], operations: [UPDATE]}
+  validations:
+  - message: only the caBundle of a webhook may change
+    expression: >-
+      object.?metadata.labels == oldObject.?metadata.labels && object.?metadata.annotations == oldObject.?metadata.annotations && object.?metadata.finalizers == oldObject.?metadata.finalizers && object.?metadata.ownerReferences == oldObject.?metadata.ownerReferences &&
+      has(object.webhooks) && size(object.webhooks) == size(oldObject.webhooks) &&
+      object.webhooks.all(new, oldObject.webhooks.exists(old, new.name == old.name &&
+      new.?clientConfig.service == old.?clientConfig.service &&
+      new.?clientConfig.url == old.?clientConfig.url &&
+      new.?rules == old.?rules &&
+      new.?matchConditions == old.?matchConditions &&
+      new.?matchPolicy == old.?matchPolicy &&
+      new.?namespaceSelector == old.?namespaceSelector &&
+      new.?objectSelector == old.?objectSelector &&
+      new.?failurePolicy == old.?failurePolicy &&
+      new.?timeoutSeconds == old.?timeoutSeconds &&
+      new.?sideEffects == old.?sideEffects &&
+      new.?reinvocationPolicy == old.?reinvocationPolicy &&
+      new.?admissionReviewVersions == old.?admissionReviewVersions))
+
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-pod-deletion
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller","system:serviceaccount:holdfast-system:holdfast-web"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [DELETE]}]
+  variables:
+  - name: isGuard
+    expression: request.namespace == "holdfast-system" && oldObject.metadata.?labels["holdfast.dev/guard"].hasValue()
+  - name: hasClaim
+    expression: oldObject.spec.?volumes.orValue([]).exists(volume, has(volume.persistentVolumeClaim) || has(volume.ephemeral))
+  # A failover also evicts the operator that has to recreate a pod, if that ran on a node that is down.
+  - name: mayBeOperator
+    expression: >-
+      request.namespace != "kube-system" && oldObject.metadata.?labels["app.kubernetes.io/name"].orValue("holdfast") != "holdfast" &&
+      oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == "ReplicaSet")
+  validations:
+  - message: holdfast-web may delete only guards
+    expression: variables.isGuard || !request.userInfo.username.endsWith(":holdfast-web")
+  - message: the pod has no claim, and is neither a guard nor an operator
+    expression: variables.isGuard || variables.hasClaim || variables.mayBeOperator
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-guards
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}]
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+  variables:
+  - {name: pod, expression: dyn(object)}
+  - {name: container, expression: "variables.pod.spec.containers[0]"}
+  validations:
+  - message: the pod must have one container, with the image localhost/holdfast:0.3.0
+    expression: >-
+      size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
+      variables.container.image == "localhost/holdfast:0.3.0"
+  - message: the pod must have no service account and no token
+    expression: >-
+      variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
+  - message: the pod must have no access to the host
+    expression: >-
+      !variables.pod.spec.?hostNetwork.orValue(false) && !variables.pod.spec.?hostPID.orValue(false) &&
+      !variables.pod.spec.?hostIPC.orValue(false) && !has(variables.pod.spec.runtimeClassName) && !has(variables.pod.spec.resourceClaims) &&
+      !has(variables.container.ports) && !has(variables.container.volumeDevices) &&
+      variables.container.?resources.limits.orValue({}).all(name, name in ["cpu", "memory", "ephemeral-storage"])
+  - message: the pod must be unprivileged
+    expression: >-
+      variables.pod.spec.?securityContext.runAsUser.hasValue() && variables.pod.spec.?securityContext.seccompProfile.hasValue() &&
+      !variables.pod.spec.?securityContext.sysctls.hasValue() &&
+      !variables.container.?securityContext.privileged.orValue(false) &&
+      !variables.container.?securityContext.allowPrivilegeEscalation.orValue(true) &&
+      variables.container.?securityContext.readOnlyRootFilesystem.orValue(false) &&
+      variables.container.?securityContext.procMount.orValue("Default") == "Default" &&
+      "ALL" in variables.container.?securityContext.capabilities.drop.orValue([]) &&
+      !variables.container.?securityContext.capabilities.add.hasValue() &&
+      [variables.pod.spec.securityContext, variables.container.securityContext].all(context,
+      context.?runAsUser.orValue(65532) == 65532 && context.?seccompProfile.type.orValue("RuntimeDefault") == "RuntimeDefault" &&
+      context.?appArmorProfile.type.orValue("RuntimeDefault") == "RuntimeDefault" && !context.?seLinuxOptions.type.hasValue()) &&
+      variables.pod.?metadata.annotations.orValue({}).all(key, !key.startsWith("container.apparmor."))
+  - message: the pod must not keep other pods off its node
+    expression: "!variables.pod.spec.?affinity.podAntiAffinity.hasValue()"
+  - message: the container must run no hook or probe command
+    expression: >-
+      !has(variables.container.lifecycle) && !has(variables.container.startupProbe) && !has(variables.container.livenessProbe) &&
+      (!has(variables.container.readinessProbe) || has(variables.container.readinessProbe.tcpSocket))
+  - message: the environment must not come from a Secret or ConfigMap
+    expression: >-
+      !has(variables.container.envFrom) && variables.container.?env.orValue([]).all(entry, !has(entry.valueFrom) || has(entry.valueFrom.fieldRef))
+  # A node may read every Secret that its pods name.
+  - message: the pod must not refer to one of Holdfast's own Secrets
+    expression: >-
+      (variables.pod.spec.?imagePullSecrets.orValue([]).map(secret, secret.name) +
+      variables.pod.spec.?volumes.orValue([]).map(volume, has(volume.secret), volume.secret.secretName)).all(name,
+      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+  # With another label or owner, a Service or the CLI would take it for one of Holdfast's other pods.
+  - message: the pod must have the label and the owner of a guard
+    expression: >-
+      object.metadata.?labels["app.kubernetes.io/component"].orValue("") == "guard" &&
+      object.metadata.?ownerReferences.orValue([]).all(owner, owner.kind == "PodTemplate")
+  # A guard has a high priority, so large or many guards would preempt other pods.
+  - message: the pod must be named after its node, and request no more than a guard
+    expression: >-
+      object.metadata.name == "holdfast-guard-" + object.spec.?nodeName.orValue("") && !has(variables.pod.spec.resources) &&
+      !quantity(variables.container.?resources.requests["cpu"].orValue("0")).isGreaterThan(quantity("1m")) &&
+      !quantity(variables.container.?resources.requests["ephemeral-storage"].orValue("0")).isGreaterThan(quantity("2Gi")) &&
+      !quantity(variables.container.?resources.requests["memory"].orValue("0")).isGreaterThan(quantity("16Mi"))
+  - message: the pod must run the command of a guard, without volumes
+    expression: >-
+      variables.container.?command.orValue([]) == ["/usr/bin/holdfast-controller", "guard", "$(HOLDFAST_PLACEMENT_SERVICE_HOST)"] &&
+      !has(variables.container.args) && !has(object.spec.volumes)
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-jobs
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [batch], apiVersions: [v1], resources: [jobs], operations: [CREATE, DELETE]}]
+  validations:
+  - message: the Job must have the label of a mover, and one pod
+    expression: >-
+      [object, oldObject].all(job, job == null ||
+      (job.spec.template.?metadata.labels["app.kubernetes.io/component"].orValue("") == "mover" &&
+      job.spec.?parallelism.orValue(1) == 1 && !job.spec.?manualSelector.orValue(false)))
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-movers
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in ["system:serviceaccount:holdfast-system:holdfast-controller"]
+  matchConstraints:
+    resourceRules: [{apiGroups: [batch], apiVersions: [v1], resources: [jobs], operations: [CREATE]}]
+  variables:
+  - {name: pod, expression: dyn(object.spec.template)}
+  - {name: container, expression: "variables.pod.spec.containers[0]"}
+  validations:
+  - message: the pod must have one container, with the image localhost/holdfast:0.3.0
+    expression: >-
+      size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
+      variables.container.image == "localhost/holdfast:0.3.0"
+  - message: the pod must have no service account and no token
+    expression: >-
+      variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
+  - message: the pod must have no access to the host
+    expression: >-
+      !variables.pod.spec.?hostNetwork.orValue(false) && !variables.pod.spec.?hostPID.orValue(false) &&
+      !variables.pod.spec.?hostIPC.orValue(false) && !has(variables.pod.spec.runtimeClassName) && !has(variables.pod.spec.resourceClaims) &&
+      !has(variables.container.ports) && !has(variables.container.volumeDevices) &&
+      variables.container.?resources.limits.orValue({}).all(name, name in ["cpu", "memory", "ephemeral-storage"])
+  - message: the pod must be unprivileged
+    expression: >-
+      variables.pod.spec.?securityContext.runAsUser.hasValue() && variables.pod.spec.?securityContext.seccompProfile.hasValue() &&
+      !variables.pod.spec.?securityContext.sysctls.hasValue() &&
+      !variables.container.?securityContext.privileged.orValue(false) &&
+      !variables.container.?securityContext.allowPrivilegeEscalation.orValue(true) &&
+      variables.container.?securityContext.readOnlyRootFilesystem.orValue(false) &&
+      variables.container.?securityContext.procMount.orValue("Default") == "Default" &&
+      "ALL" in variables.container.?securityContext.capabilities.drop.orValue([]) &&
+      !variables.container.?securityContext.capabilities.add.hasValue() &&
+      [variables.pod.spec.securityContext, variables.container.securityContext].all(context,
+      context.?runAsUser.orValue(65532) == 65532 && context.?seccompProfile.type.orValue("RuntimeDefault") == "RuntimeDefault" &&
+      context.?appArmorProfile.type.orValue("RuntimeDefault") == "RuntimeDefault" && !context.?seLinuxOptions.type.hasValue()) &&
+      variables.pod.?metadata.annotations.orValue({}).all(key, !key.startsWith("container.apparmor."))
+  - message: the pod must not keep other pods off its node
+    expression: "!variables.pod.spec.?affinity.podAntiAffinity.hasValue()"
+  - message: the container must run no hook or probe command
+    expression: >-
+      !has(variables.container.lifecycle) && !has(variables.container.startupProbe) && !has(variables.container.livenessProbe) &&
+      (!has(variables.container.readinessProbe) || has(variables.container.readinessProbe.tcpSocket))
+  - message: the environment must not come from a Secret or ConfigMap
+    expression: >-
+      !has(variables.container.envFrom) && variables.container.?env.orValue([]).all(entry, !has(entry.valueFrom) || has(entry.valueFrom.fieldRef))
+  # A node may read every Secret that its pods name.
+  - message: the pod must not refer to one of Holdfast's own Secrets
+    expression: >-
+      (variables.pod.spec.?imagePullSecrets.orValue([]).map(secret, secret.name) +
+      variables.pod.spec.?volumes.orValue([]).map(volume, has(volume.secret), volume.secret.secretName)).all(name,
+      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+  - message: the pod must have no priority, with which it could preempt others
+    expression: "!has(variables.pod.spec.priorityClassName)"
+  # A Job's pod is created later and by Kubernetes, so this policy would not see what an annotation makes a webhook inject.
+  - message: the pod may have only the chart's podAnnotations
+    expression: >-
+      variables.pod.?metadata.annotations.orValue({}).all(key,
+      dyn({})[?key] == variables.pod.metadata.annotations[?key])
+  # Another variable, such as LD_PRELOAD, could load code from a volume.
+  - message: the pod must run `holdfast backup`, with the environment of a mover
+    expression: >-
+      variables.container.?command.orValue([]) == ["/usr/bin/holdfast", "--credentials=/certificate/credentials.pem", "backup"] &&
+      !has(variables.container.workingDir) && variables.container.?env.orValue([]).all(entry,
+      entry.name in ["HOLDFAST_BACKUP_KEY_FILE", "HOLDFAST_MOVER_NODE", "RAYON_NUM_THREADS", "MALLOC_ARENA_MAX"])
+  - message: the pod may mount only its certificate, and the Secret and directory of a target
+    expression: >-
+      variables.pod.spec.?volumes.orValue([]).all(volume,
+      (volume.name in ["certificate", "secret"] && has(volume.secret)) ||
+      (volume.name == "target" && (has(volume.nfs) || has(volume.persistentVolumeClaim)))) &&
+      variables.container.?volumeMounts.orValue([]).all(mount, mount.mountPath == "/" + mount.name)
+
+---
+# Source: holdfast/templates/25-ca.yaml
+# Another signer might approve whatever it is sent.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-signing-requests
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-signing-requests
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/25-ca.yaml
+# RBAC cannot restrict `create` to a name. The controllers could otherwise plant a CA while its Secret is missing, and Kubernetes would
+# fill a Secret of another type with the token of any service account.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-secrets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-secrets
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/27-node-rbac.yaml
+# A node writes only the registry, and once the cluster is decided, only its own entry and placeholders for nodes that have not registered.
+# CEL cannot parse JSON, so the text is split at the indentation with which every release prints it (deploy/join/src/object.rs).
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-registry
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-registry
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/28-relay.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-relay
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-relay
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/42-guard.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-budgets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-budgets
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-taint
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-taint
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-volumes
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-volumes
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-claims
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-claims
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-leases
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-leases
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/90-object-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-webhooks
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-webhooks
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-pod-deletion
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-pod-deletion
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-guards
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-guards
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-jobs
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-jobs
+  validationActions: [Deny]
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-movers
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+spec:
+  policyName: holdfast-movers
+  validationActions: [Deny]

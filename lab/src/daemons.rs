@@ -273,7 +273,8 @@ fn arguments(layout: &Layout, state: &State, node: u64, daemon: &str) -> Vec<OsS
             text
         }
         CONTROLLER => {
-            let mut text = controller_arguments(layout, state, node);
+            let mut text = vec!["web".to_owned()];
+            text.extend(controller_arguments(layout, state, node));
             text.extend([
                 format!("--endpoint={}", unix(layout.probe_socket(node))),
                 format!("--metrics={}", layout.metrics_address(node)),

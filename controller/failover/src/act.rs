@@ -5,24 +5,24 @@ use super::decide::{Action, Memory, Move, decide};
 use super::mirror::Mirror;
 use super::notices::Relay;
 use super::observe::Observed;
+use super::watches::Watches;
 use client::Client;
 use client::api::{FailoverStep, Notice, RecordFailoverRequest};
 use core::time::Duration;
 use futures::future::join_all;
 use k8s::{
-    Cache, CallError, ClaimView, Claims, ConnectError, Deletion, EventSpec, EventTarget,
-    Kubernetes, NodeView, PodId, Published, View, is_up,
+    CallError, Claims, ConnectError, Deletion, EventSpec, EventTarget, Kubernetes, PodId,
+    Published, View, is_up,
 };
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
 /// Interval between rounds while the cluster is healthy.
-const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+pub const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between rounds during a failover.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
 /// A fence and its seal are expected within this time, during which rounds follow each other closely.
@@ -32,7 +32,7 @@ const SEAL_INTERVAL: Duration = Duration::from_millis(50);
 const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for reading the cluster. It is longer than the client needs to notice that a leader has
 /// stopped responding and to find the next one.
-const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
+pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which all nodes are polled for failed attachments and dead mounts.
 const NODE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of a call to one node.
@@ -58,12 +58,8 @@ pub struct Failover {
     here: String,
     cluster: Client,
     kubernetes: Kubernetes,
-    nodes: Cache<NodeView>,
-    claims: Cache<ClaimView>,
-    /// The same by namespace and name, as of this version of the cache.
-    bound: (u64, Arc<Claims>),
     mirror: Mirror,
-    watches: Vec<JoinHandle<()>>,
+    watches: Watches,
     memory: Memory,
     started: Instant,
     /// The last error that was logged, so that an outage is logged only once.
@@ -76,12 +72,6 @@ pub struct Failover {
     relay: Relay,
     /// Publishes each round's state; see [`Self::subscribe`].
     seen: watch::Sender<Published>,
-}
-
-impl Drop for Failover {
-    fn drop(&mut self) {
-        self.watches.iter().for_each(JoinHandle::abort);
-    }
 }
 
 impl Failover {
@@ -97,11 +87,8 @@ impl Failover {
             here: settings.node_name.clone(),
             cluster: cluster.with_deadline(CLUSTER_TIMEOUT),
             kubernetes,
-            nodes: Cache::default(),
-            claims: Cache::default(),
-            bound: Default::default(),
             mirror: Mirror::default(),
-            watches: Vec::new(),
+            watches: Watches::default(),
             memory: Memory::new(settings.gone_after),
             started: Instant::now(),
             outage: None,
@@ -120,7 +107,7 @@ impl Failover {
     /// Runs the controller. Never returns.
     pub async fn run(mut self) {
         tracing::info!(node = self.here, "failover controller started");
-        self.watch();
+        self.watches.restart(&self.kubernetes);
         tokio::spawn(super::health::report(self.seen.subscribe(), self.here.clone()));
         let mut looked_at = BTreeSet::new();
         loop {
@@ -136,17 +123,10 @@ impl Failover {
         }
     }
 
-    fn watch(&mut self) {
-        self.watches.drain(..).for_each(|watch| watch.abort());
-        let kubernetes = &self.kubernetes;
-        self.watches.push(tokio::spawn(kubernetes.clone().watch_nodes(self.nodes.clone())));
-        self.watches.push(tokio::spawn(kubernetes.clone().watch_claims(self.claims.clone())));
-    }
-
     fn renew(&mut self) {
         self.kubernetes = self.kubernetes.renewed();
         self.seen.send_modify(|seen| seen.kubernetes = self.kubernetes.clone());
-        self.watch();
+        self.watches.restart(&self.kubernetes);
     }
 
     fn log_outage(&mut self, outage: Option<String>) {
@@ -166,7 +146,7 @@ impl Failover {
         // Pods must be listed before the cluster is read: see `Observed`.
         let (pods, mut outage) = self.pods(look_at).await;
 
-        let (Some(nodes), Some(claims)) = (self.nodes.all(), self.claims()) else {
+        let (Some(nodes), Some(claims)) = (self.watches.nodes.all(), self.watches.claims()) else {
             outage.get_or_insert_with(|| "Kubernetes' nodes and volumes are not known yet".into());
             self.log_outage(outage);
             return (BUSY_INTERVAL, look_at.clone());
@@ -201,19 +181,6 @@ impl Failover {
         }
         self.log_outage(outage);
         (pause, interest)
-    }
-
-    /// `None` until Kubernetes has listed them.
-    fn claims(&mut self) -> Option<Arc<Claims>> {
-        let version = self.claims.version();
-        if version == 0 || version != self.bound.0 {
-            let all = self.claims.all()?.into_values();
-            self.bound = (
-                version,
-                Arc::new(all.map(|it| ((it.namespace.clone(), it.name.clone()), it)).collect()),
-            );
-        }
-        Some(Arc::clone(&self.bound.1))
     }
 
     async fn pods(
@@ -424,7 +391,7 @@ impl Failover {
     }
 
     fn subject(&self, node: &str) -> EventTarget {
-        EventTarget::node(node, &self.nodes.get(node).unwrap_or_default())
+        EventTarget::node(node, &self.watches.nodes.get(node).unwrap_or_default())
     }
 
     async fn taint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {

@@ -38,14 +38,17 @@
 mod act;
 mod blocked;
 mod decide;
+mod follow;
 mod health;
 mod mirror;
 mod notices;
 mod observe;
 mod removal;
+mod watches;
 
 pub use act::{Failover, Settings};
 pub use decide::{Memory, decide};
+pub use follow::follow;
 pub use mirror::Mirror;
 pub use observe::Observed;
 

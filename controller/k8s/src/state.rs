@@ -1,5 +1,5 @@
-//! The state that the failover controller publishes after each round, for the admission webhook
-//! and the volume health reporter.
+//! The state that the failover controller publishes after each round, for the other controllers of its
+//! process. The webhooks' process follows the same state by itself.
 
 use crate::api::Kubernetes;
 use crate::views::{Claims, NodeView};

@@ -1,7 +1,7 @@
 //! The accept loop of all HTTP servers in `holdfast-controller`: the admission webhook, the metrics
 //! exporter and the web UI. It serves an axum [`Router`] over HTTP/1.1, within [`Limits`].
 //!
-//! These servers share a process with the failover controller, so a peer must never be able to
+//! These servers share a process and its memory limit, so a peer must never be able to
 //! hold an unbounded number of sockets, an unbounded amount of memory, or either for unbounded time.
 //! `axum::serve` has no such limits, and no TLS.
 //!

@@ -89,8 +89,8 @@ async fn scrape(
         let scrape = Scrape::take(client, known).await;
         known = Arc::clone(&scrape.cluster);
         let failovers = failovers.borrow().clone();
-        // Rendering a large cluster produces megabytes, and must not block the failover
-        // controller's threads.
+        // Rendering a large cluster produces megabytes, and must not block the webhook's
+        // threads.
         if let Ok(text) = spawn_blocking(move || Bytes::from(scrape.render(&failovers))).await {
             for waiter in core::iter::successors(Some(first), |_| waiters.try_recv().ok()) {
                 let _ = waiter.send(text.clone());
@@ -108,7 +108,7 @@ async fn record_denials(client: &Client, mut refused: mpsc::Receiver<Subject>) {
         if let Err(error) =
             client.record_action(RecordActionRequest { message, ..Default::default() }).await
         {
-            tracing::warn!(%error, %subject, "metrics: cannot record a denied request");
+            tracing::warn!(%error, %subject, "denied access to the metrics, without an event");
         }
         sleep(DENIAL_EVENT_INTERVAL).await;
     }

@@ -8,14 +8,18 @@ use client::api::{
     ClusterView, CreateVolumeRequest, MoveReplicaRequest, RecordActionRequest, RevertVolumeRequest,
     Volume,
 };
+use client::credentials::{Credentials, Subject, TlsIdentity};
 use core::fmt;
 use health::restores::RestoreSpec;
 use health::{drain, label};
 use serde::Deserialize;
+use tokio::time::{Duration, timeout};
 use tonic::Code;
 
 /// Longest event message, in bytes (control.proto, `RecordActionRequest`).
 const MAX_MESSAGE_BYTES: usize = 1024;
+/// Half the lifetime of a user's certificate, so that a drain can still record a failed renewal.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Nodes are given by ID. With `to` = 0 the cluster chooses the target node.
 #[derive(Debug, Deserialize)]
@@ -92,7 +96,8 @@ pub struct Operator {
 
 impl Operator {
     /// Performs or starts the action, and returns a sentence that says which.
-    pub async fn perform(self, action: Action) -> Result<String, Error> {
+    pub async fn perform(mut self, action: Action) -> Result<String, Error> {
+        self.request_certificate().await?;
         // Record the request before anything changes: an action that cannot be recorded is not
         // performed.
         self.note(&action, format!("requested to {action}")).await?;
@@ -101,6 +106,15 @@ impl Operator {
             self.note_end(&action, error).await;
         }
         outcome
+    }
+
+    /// On Kubernetes, this pod's certificate may only read, so the user's token requests another.
+    async fn request_certificate(&mut self) -> Result<(), Error> {
+        let Some(Claims(as_user)) = &self.claims else { return Ok(()) };
+        let pem = ca::issue_to_user(as_user.clone(), Subject::Operator).await?;
+        let credentials = Credentials::fixed(TlsIdentity::parse(&pem)?);
+        self.cluster = Client::of(self.cluster.endpoints()).with_credentials(Some(credentials));
+        Ok(())
     }
 
     async fn carry_out(&self, action: &Action) -> Result<String, Error> {
@@ -215,9 +229,17 @@ impl Operator {
         Ok(format!("snapshot {name} created"))
     }
 
-    async fn finish_drain(self, node: u64) {
-        let drained = drain::drain(&self.cluster, node, |_| {}).await;
-        let end = drained.map_or_else(|error| error.to_string(), |()| "the disk is empty".into());
+    async fn finish_drain(mut self, node: u64) {
+        let end = loop {
+            match timeout(RENEWAL_INTERVAL, drain::drain(&self.cluster, node, |_| {})).await {
+                Ok(Ok(())) => break "the disk is empty".to_owned(),
+                Ok(Err(error)) => break error.to_string(),
+                Err(_elapsed) => {}
+            }
+            if let Err(error) = self.request_certificate().await {
+                break format!("{error}; start the drain again");
+            }
+        };
         self.note_end(&Action::Drain { node }, end).await;
     }
 

@@ -11,21 +11,14 @@ use k8s_openapi::jiff::Timestamp;
 use kube::api::{
     ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams, PostParams,
 };
-use kube::config::AuthInfo;
-use kube::{Api, Client, Config, ResourceExt};
+use kube::{Api, Client, ResourceExt};
 use serde_json::{Value, json};
 
 /// A Kubernetes client that acts as one user.
 #[derive(Clone)]
-pub struct Claims(Client);
+pub struct Claims(pub Client);
 
 impl Claims {
-    /// Uses the server of `config`, but none of its credentials.
-    pub fn new(mut config: Config, token: &str) -> Result<Self, Error> {
-        config.auth_info = AuthInfo { token: Some(token.into()), ..AuthInfo::default() };
-        Ok(Self(Client::try_from(config)?))
-    }
-
     pub async fn create_claim(
         &self,
         namespace: &str,

@@ -49,6 +49,8 @@ pub enum Error {
     Drain(#[from] health::drain::Error),
     #[error("Kubernetes rejected the request: {0}")]
     Kubernetes(String),
+    #[error("cannot get a certificate with your token: {0}")]
+    Certificate(#[from] client::credentials::Error),
 }
 
 impl Error {
@@ -58,7 +60,7 @@ impl Error {
             Self::Forbidden { .. } => StatusCode::FORBIDDEN,
             Self::NotFound(_) => StatusCode::NOT_FOUND,
             Self::Invalid(_) => StatusCode::BAD_REQUEST,
-            Self::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Unavailable(_) | Self::Certificate(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Drain(_) | Self::Kubernetes(_) => StatusCode::CONFLICT,
             Self::Cluster(error) => match error.code() {
                 Code::InvalidArgument => StatusCode::BAD_REQUEST,

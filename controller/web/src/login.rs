@@ -7,6 +7,7 @@ use k8s_openapi::api::authorization::v1::{
     ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
 use kube::api::PostParams;
+use kube::config::AuthInfo;
 use kube::{Api, Client, Config};
 use ring::digest::{SHA256, digest};
 use std::collections::HashMap;
@@ -111,7 +112,7 @@ impl Login {
     pub(crate) fn claims(&self, token: &str) -> Result<Option<Claims>, Error> {
         match &self.0 {
             Method::Token(_) => Ok(None),
-            Method::Kubernetes(reviewer) => Claims::new(reviewer.config.clone(), token).map(Some),
+            Method::Kubernetes(reviewer) => Ok(Some(Claims(reviewer.as_user(token)?))),
         }
     }
 }
@@ -125,6 +126,13 @@ struct Reviewer {
 }
 
 impl Reviewer {
+    /// A client of the same API server, with none of this pod's credentials.
+    fn as_user(&self, token: &str) -> Result<Client, Error> {
+        let mut config = self.config.clone();
+        config.auth_info = AuthInfo { token: Some(token.into()), ..AuthInfo::default() };
+        Ok(Client::try_from(config)?)
+    }
+
     async fn viewer(&self, token: &str) -> Result<String, Error> {
         let fingerprint = Fingerprint::of(token);
         {

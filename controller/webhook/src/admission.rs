@@ -4,7 +4,7 @@ use super::advice::{Advice, advise, volumes};
 use super::{PLACEMENT_ANNOTATION, PLACEMENT_DISABLED};
 use k8s::{PINNED_NODE, PodView, View};
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,8 +22,8 @@ pub struct Request {
     /// Whether the request must have no side effects.
     #[serde(default, rename = "dryRun")]
     pub dry_run: bool,
-    /// The pod as received, including fields that this version does not know.
-    #[serde(default)]
+    /// The pod or eviction, with only the fields that the webhooks use. Null if it is too large.
+    #[serde(default, deserialize_with = "crate::bounded::used_fields")]
     pub object: Value,
 }
 
@@ -37,7 +37,8 @@ pub struct Review {
 #[derive(Clone, Debug)]
 pub struct Candidate {
     view: PodView,
-    pod: Pod,
+    /// Without the volumes, which are large and which `view` describes.
+    spec: PodSpec,
 }
 
 impl Candidate {
@@ -51,13 +52,13 @@ impl Candidate {
             .is_some_and(|value| value == PLACEMENT_DISABLED);
         let placed = !view.node.is_empty()
             || matches!(view.controller.as_deref(), Some("DaemonSet" | "Node"));
-        (!disabled && !placed && !view.claims.is_empty()).then_some(Self { view, pod })
+        let spec = PodSpec { volumes: None, ..pod.spec.unwrap_or_default() };
+        (!disabled && !placed && !view.claims.is_empty()).then_some(Self { view, spec })
     }
 
     /// Computes the pod's placement. `others` are the pods of its namespace.
     pub fn advice(&self, others: &[PodView], view: &View) -> Advice {
-        let spec = self.pod.spec.clone().unwrap_or_default();
-        advise(&self.view, &spec, others, view)
+        advise(&self.view, &self.spec, others, view)
     }
 
     /// Whether any of the pod's claims is bound to a Holdfast volume.

@@ -35,7 +35,7 @@ pub struct Drains {
 }
 
 impl Drains {
-    /// Uses the state that the failover controller publishes, and the guards in `namespace`.
+    /// Uses the state that is published to `seen`, and the guards in `namespace`.
     pub fn new(seen: watch::Receiver<Published>, cluster: Client, namespace: String) -> Self {
         Self { seen, cluster, namespace }
     }

@@ -1,11 +1,10 @@
 //! The process of a guard pod (see `drain`). The pod is ready, and thereby protected from eviction,
-//! only while a controller runs that could allow the eviction.
+//! only while a `holdfast-web` pod runs that could allow the eviction.
 
 use core::net::{Ipv6Addr, SocketAddr};
 use core::time::Duration;
 use std::io;
 use tokio::net::TcpStream;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 /// The port of the pod's readiness probe.
@@ -16,29 +15,22 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// the pod of a dead node for a while.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Listens on the readiness port while `controllers` accepts connections. Returns at SIGTERM.
+/// Listens on the readiness port while `controllers` accepts connections.
 ///
 /// # Errors
 /// If the port cannot be bound.
 pub async fn run_guard(controllers: SocketAddr) -> io::Result<()> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let follow = async {
-        loop {
-            let socket = listener::bind((Ipv6Addr::UNSPECIFIED, READINESS_PORT).into()).await?;
-            let answer_probes = async { while socket.accept().await.is_ok() {} };
-            tokio::select! {
-                () = answer_probes => {}
-                () = until_down(controllers) => {}
-            }
-            drop(socket);
-            while !is_reachable(controllers).await {
-                sleep(CHECK_INTERVAL).await;
-            }
+    loop {
+        let socket = listener::bind((Ipv6Addr::UNSPECIFIED, READINESS_PORT).into()).await?;
+        let answer_probes = async { while socket.accept().await.is_ok() {} };
+        tokio::select! {
+            () = answer_probes => {}
+            () = until_down(controllers) => {}
         }
-    };
-    tokio::select! {
-        _ = terminate.recv() => Ok(()),
-        failure = follow => failure,
+        drop(socket);
+        while !is_reachable(controllers).await {
+            sleep(CHECK_INTERVAL).await;
+        }
     }
 }
 

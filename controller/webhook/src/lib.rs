@@ -8,14 +8,17 @@
 //! fail over gets an Event (`warnings`).
 //!
 //! No pod depends on the webhook: without a response within one second, Kubernetes schedules the
-//! pod as usual. It needs permission to list, watch and delete pods, to create Events, and to get
-//! and patch its own MutatingWebhookConfiguration.
+//! pod as usual.
 //!
 //! The same server makes the drain of a node wait while the cluster needs it (`drain`, `guard`).
+//!
+//! The server runs in `holdfast-web`, which may delete no pod but a guard. The loops that delete stuck
+//! pods and create guards therefore run beside the failover controller.
 #![forbid(unsafe_code)]
 
 mod admission;
 mod advice;
+mod bounded;
 mod certificate;
 mod drain;
 mod fit;

@@ -1,7 +1,7 @@
 //! The HTTPS server that answers the API server's AdmissionReviews.
 //!
-//! The review of a new pod causes no call to Kubernetes or Holdfast. The answer comes from the failover
-//! controller's last view and from a watch cache of pods, and both can be behind:
+//! The review of a new pod causes no call to Kubernetes or Holdfast. The answer comes from the last
+//! view of the cluster and from a watch cache of pods, and both can be behind:
 //!
 //! | state | answer |
 //! |---|---|
@@ -39,7 +39,7 @@ use tokio_rustls::rustls::ServerConfig;
 #[cfg(test)]
 mod tests;
 
-/// The API server waits up to 8 s for an answer, and accepts objects of up to 3 MiB. There is no
+/// The API server waits up to 8 s for an answer, and etcd stores objects of up to 1.5 MiB. There is no
 /// keep-alive, because a kept connection could lead to an instance that is down.
 const LIMITS: Limits = Limits {
     connections: 32,
@@ -48,7 +48,7 @@ const LIMITS: Limits = Limits {
     header_timeout: Duration::from_secs(2),
     keep_alive: None,
     lifetime: Duration::from_secs(8),
-    body_bytes: 4 << 20,
+    body_bytes: 2 << 20,
 };
 /// An older view of the cluster is not used.
 const MAX_VIEW_AGE: Duration = Duration::from_secs(10);
@@ -78,7 +78,7 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Uses the state that the failover controller on node `here` publishes.
+    /// Uses the state that is published to `seen`. `here` is the name of this node.
     pub fn new(seen: watch::Receiver<Published>, here: String) -> Self {
         Self { seen, pods: Cache::default(), here }
     }
@@ -140,7 +140,7 @@ impl Placement {
         loop {
             let kubernetes = self.kubernetes();
             let generation = kubernetes.generation();
-            // The failover controller reconnects when a node goes down, since this watch may be
+            // The publisher reconnects when a node goes down, since this watch may be
             // connected to an API server on that node.
             let reconnected = async {
                 self.seen.wait_for(|seen| seen.kubernetes.generation() != generation).await.is_ok()

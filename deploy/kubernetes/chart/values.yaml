@@ -70,6 +70,22 @@ monitoring:
   scheme: https
   # Labels of the PodMonitor and PrometheusRule. kube-prometheus-stack ignores both unless `release` is the name of its Helm release.
   labels: {release: kube-prometheus-stack}
+admissionPolicies:
+  # The ValidatingAdmissionPolicies that only annotate the audit log instead of refusing, such as [holdfast-guards] (docs/security.md).
+  auditOnly: []
+  # Where the Secrets of encrypted volumes may be, besides Holdfast's namespace and that of their claim.
+  secretNamespaces: []
+networkPolicies:
+  # Closes the ports of Holdfast's pods, except these four. It has no effect unless the network plugin enforces NetworkPolicies.
+  enabled: true
+  # Who may connect to each, as the peers of a NetworkPolicy, such as [{ipBlock: {cidr: 10.0.0.0/24}}]. Empty: everybody.
+  from:
+    # The webhooks, which the API servers call.
+    placement: []
+    metrics: []
+    web: []
+    # Changed block tracking.
+    metadata: []
 
 # The kernel interface to volumes: auto, fuse-loop, kernel-nbd or ublk. A change applies to a volume
 # at its next attach. auto never selects ublk; see docs/install.md for its requirements and limits.
@@ -130,6 +146,7 @@ node:
   tolerations: [{operator: Exists}]
 
 # The pods of the Deployment holdfast-controller, which provision volumes and run failover. They are spread over the nodes.
+# The same values apply to holdfast-web, and all but `replicas` to holdfast-ca. Of `affinity`, those two get only nodeAffinity.
 controller:
   replicas: 3
   # Empty: the class holdfast-controller, which the chart then creates.
@@ -143,6 +160,11 @@ controller:
   - {key: node-role.kubernetes.io/master, operator: Exists}
   - {key: CriticalAddonsOnly, operator: Exists}
 
+# The two pods of the Deployment holdfast-ca. Root on their nodes can obtain the CA's key, so choose nodes without tenants' pods.
+ca:
+  # If set, it replaces the other node selectors. The CA needs no replicator on its node.
+  nodeSelector: {}
+
 # By container.
 resources:
   # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 60 MB of memory for each TiB allocated in
@@ -152,6 +174,9 @@ resources:
   fdStore: {requests: {cpu: 1m, memory: 8Mi}}
   nodeSidecars: {requests: {cpu: 1m, memory: 16Mi}}
   controller: {requests: {cpu: 10m, memory: 32Mi}}
+  # The webhooks, the web UI and the metrics. The limit keeps a flood of requests from harming the node.
+  web: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
+  ca: {requests: {cpu: 5m, memory: 16Mi}}
   # csi-controller and the CSI sidecars.
   controllerSidecars: {requests: {cpu: 10m, memory: 32Mi}}
   # The Jobs of backups and restores.

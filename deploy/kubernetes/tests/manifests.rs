@@ -2,9 +2,12 @@
 //! are exactly those listed here, and the checked-in `holdfast.yaml` matches the chart.
 #![allow(clippy::unwrap_used)]
 
-use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
+use k8s_openapi::api::admissionregistration::v1::{
+    MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Secret, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -14,6 +17,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+
+const DEPLOYMENTS: [&str; 3] = ["holdfast-ca", "holdfast-controller", "holdfast-web"];
 
 /// The objects for a cluster with snapshots and VolumeAttributesClasses.
 fn documents() -> Vec<Value> {
@@ -41,6 +46,11 @@ struct VolumeSnapshotClass {
 
 fn kind(document: &Value) -> &str {
     document["kind"].as_str().unwrap()
+}
+
+fn deployment<'a>(documents: &'a [Value], name: &str) -> &'a Value {
+    let mut deployments = documents.iter().filter(|document| kind(document) == "Deployment");
+    deployments.find(|document| document["metadata"]["name"] == name).unwrap()
 }
 
 /// Round-trips `document` through its Kubernetes type, which drops unknown fields.
@@ -105,6 +115,11 @@ fn kubernetes_knows_every_field() {
             "Service" => known::<Service>(&document),
             "MutatingWebhookConfiguration" => known::<MutatingWebhookConfiguration>(&document),
             "PodDisruptionBudget" => known::<PodDisruptionBudget>(&document),
+            "NetworkPolicy" => known::<NetworkPolicy>(&document),
+            "ValidatingAdmissionPolicy" => known::<ValidatingAdmissionPolicy>(&document),
+            "ValidatingAdmissionPolicyBinding" => {
+                known::<ValidatingAdmissionPolicyBinding>(&document)
+            }
             other => panic!("{other} is a kind that this test does not know"),
         };
         let name = format!("{} {}", kind(&document), document["metadata"]["name"]);
@@ -115,76 +130,122 @@ fn kubernetes_knows_every_field() {
 
 /// All RBAC permissions, as (role, resource, verbs). Adding one should be a deliberate change here.
 const PERMISSIONS: &[(&str, &str, &str)] = &[
-    ("holdfast-node", "configmaps", "create"),
-    ("holdfast-node", "configmaps", "get"),
-    ("holdfast-node", "configmaps", "get update"),
-    ("holdfast-node", "daemonsets", "get"),
-    ("holdfast-node", "certificatesigningrequests", "create get"),
-    ("holdfast-ca", "certificatesigningrequests", "get list watch"),
-    ("holdfast-ca", "certificatesigningrequests/approval", "patch"),
-    ("holdfast-ca", "certificatesigningrequests/status", "patch"),
-    ("holdfast-ca", "signers", "approve sign"),
-    ("holdfast-controller", "secrets", "create"),
-    ("holdfast-controller", "secrets", "get update"),
-    ("holdfast-controller", "configmaps", "get"),
-    ("holdfast-controller", "configmaps", "get patch"),
-    ("holdfast-failover", "nodes", "get list patch watch"),
-    ("holdfast-failover", "pods", "delete list watch"),
-    ("holdfast-failover", "persistentvolumes", "list patch watch"),
-    ("holdfast-failover", "persistentvolumeclaims/status", "patch"),
-    ("holdfast-failover", "events", "create"),
-    ("holdfast-failover", "mutatingwebhookconfigurations", "get patch"),
-    ("holdfast-provisioner", "persistentvolumes", "create delete get list patch watch"),
-    ("holdfast-provisioner", "persistentvolumeclaims", "get list patch update watch"),
-    ("holdfast-provisioner", "persistentvolumeclaims/status", "patch update"),
-    ("holdfast-provisioner", "pods", "get list watch"),
-    ("holdfast-provisioner", "nodes", "get list watch"),
-    ("holdfast-provisioner", "events", "create list patch update watch"),
-    ("holdfast-provisioner", "storageclasses", "get list watch"),
-    ("holdfast-provisioner", "csinodes", "get list watch"),
-    ("holdfast-provisioner", "volumeattributesclasses", "get list watch"),
-    ("holdfast-snapshotter", "volumesnapshots", "get list update watch"),
-    ("holdfast-snapshotter", "volumesnapshotclasses", "get list watch"),
-    ("holdfast-snapshotter", "volumesnapshotcontents", "get list patch update watch"),
-    ("holdfast-snapshotter", "volumesnapshotcontents/status", "patch update"),
-    ("holdfast-snapshotter", "volumegroupsnapshotclasses", "get list watch"),
-    ("holdfast-snapshotter", "volumegroupsnapshotcontents", "get list patch update watch"),
-    ("holdfast-snapshotter", "volumegroupsnapshotcontents/status", "patch update"),
-    ("holdfast-snapshotter", "snapshotmetadataservices", "get"),
-    ("holdfast-snapshotter", "tokenreviews", "create"),
-    ("holdfast-snapshotter", "subjectaccessreviews", "create"),
-    ("holdfast-controller", "leases", "create delete get list patch update watch"),
-    ("holdfast-controller", "csistoragecapacities", "create delete get list patch update watch"),
-    ("holdfast-controller", "pods", "get"),
-    ("holdfast-controller", "replicasets", "get"),
-    ("holdfast-backups", "backuptargets", "get list watch"),
-    ("holdfast-backups", "podtemplates", "get"),
-    ("holdfast-backups", "pods/log", "get"),
-    ("holdfast-backups", "events", "list"),
-    ("holdfast-backups", "backupschedules", "list watch"),
-    ("holdfast-backups", "snapshotschedules", "list watch"),
-    ("holdfast-backups", "backupsources", "list watch"),
-    ("holdfast-backups", "backuptargets/status", "patch"),
-    ("holdfast-backups", "backupschedules/status", "patch"),
-    ("holdfast-backups", "snapshotschedules/status", "patch"),
-    ("holdfast-backups", "persistentvolumeclaims", "create delete"),
-    ("holdfast-backups", "namespaces", "get"),
-    ("holdfast-backups", "jobs", "create delete list"),
+    ("holdfast-administrator", "backuplistings", "list"),
+    ("holdfast-administrator", "backuprestores", "create delete list"),
+    ("holdfast-administrator", "backupschedules", "get list"),
+    ("holdfast-administrator", "backupschedules", "patch"),
+    ("holdfast-administrator", "backuptargets", "get list"),
+    ("holdfast-administrator", "backuptargets", "patch"),
+    ("holdfast-administrator", "certificatesigningrequests", "create get"),
+    ("holdfast-administrator", "clusterrolebindings", "list"),
+    ("holdfast-administrator", "clusters", "administer operate view"),
+    ("holdfast-administrator", "configmaps", "get patch"),
+    ("holdfast-administrator", "configmaps", "get"),
+    ("holdfast-administrator", "events", "list"),
+    ("holdfast-administrator", "namespaces", "get"),
+    ("holdfast-administrator", "nodes", "list"),
+    ("holdfast-administrator", "persistentvolumeclaims", "get list"),
+    ("holdfast-administrator", "persistentvolumes", "list"),
+    ("holdfast-administrator", "pods", "list"),
+    ("holdfast-administrator", "snapshotschedules", "get list"),
+    ("holdfast-administrator", "storageclasses", "list"),
+    ("holdfast-backup-operator", "backuprestores", "create"),
+    ("holdfast-backup-operator", "backupschedules", "patch"),
+    ("holdfast-backups", "backuplistings", "create delete list patch"),
     ("holdfast-backups", "backuprestores", "list watch"),
     ("holdfast-backups", "backuprestores/status", "patch"),
-    ("holdfast-backups", "backuplistings", "create delete list patch"),
-    ("holdfast-backup-operator", "backupschedules", "patch"),
-    ("holdfast-backup-operator", "backuprestores", "create"),
-    ("holdfast-guard", "podtemplates", "get"),
+    ("holdfast-backups", "backupschedules", "list watch"),
+    ("holdfast-backups", "backupschedules/status", "patch"),
+    ("holdfast-backups", "backupsources", "list watch"),
+    ("holdfast-backups", "backuptargets", "get list watch"),
+    ("holdfast-backups", "backuptargets/status", "patch"),
+    ("holdfast-backups", "events", "list"),
+    ("holdfast-backups", "jobs", "create delete list"),
+    ("holdfast-backups", "namespaces", "get"),
+    ("holdfast-backups", "persistentvolumeclaims", "create delete"),
+    ("holdfast-backups", "pods/log", "get"),
+    ("holdfast-backups", "podtemplates", "get"),
+    ("holdfast-backups", "secrets", "create"),
+    ("holdfast-backups", "snapshotschedules", "list watch"),
+    ("holdfast-backups", "snapshotschedules/status", "patch"),
+    ("holdfast-ca", "certificatesigningrequests", "get list watch"),
+    ("holdfast-ca", "certificatesigningrequests/approval", "update"),
+    ("holdfast-ca", "certificatesigningrequests/status", "update"),
+    ("holdfast-ca", "configmaps", "get update"),
+    ("holdfast-ca", "configmaps", "get"),
+    ("holdfast-ca", "secrets", "create"),
+    ("holdfast-ca", "secrets", "get update"),
+    ("holdfast-ca", "signers", "approve sign"),
+    ("holdfast-ca", "subjectaccessreviews", "create"),
+    ("holdfast-ca-client", "certificatesigningrequests", "create get"),
+    ("holdfast-ca-client", "configmaps", "get"),
+    ("holdfast-controller", "csistoragecapacities", "create delete get list patch update watch"),
+    ("holdfast-controller", "leases", "create get update"),
+    ("holdfast-controller", "pods", "get"),
+    ("holdfast-controller", "replicasets", "get"),
+    ("holdfast-drain", "configmaps", "get patch"),
+    ("holdfast-drain", "pods", "delete get"),
+    ("holdfast-failover", "events", "create"),
+    ("holdfast-failover", "nodes", "get list patch watch"),
+    ("holdfast-failover", "persistentvolumeclaims/status", "patch"),
+    ("holdfast-failover", "persistentvolumes", "list patch watch"),
+    ("holdfast-failover", "pods", "delete list"),
     ("holdfast-guard", "configmaps", "get patch"),
-    ("holdfast-guard", "pods", "create"),
     ("holdfast-guard", "poddisruptionbudgets", "create list"),
-    ("holdfast-web", "tokenreviews", "create"),
-    ("holdfast-web", "subjectaccessreviews", "create"),
-    ("holdfast-viewer", "clusters", "view"),
+    ("holdfast-guard", "pods", "create"),
+    ("holdfast-guard", "podtemplates", "get"),
+    ("holdfast-node", "certificatesigningrequests", "create get"),
+    ("holdfast-node", "configmaps", "create"),
+    ("holdfast-node", "configmaps", "get update"),
+    ("holdfast-node", "configmaps", "get"),
+    ("holdfast-node", "daemonsets", "get"),
+    ("holdfast-observer", "backupschedules", "get list"),
+    ("holdfast-observer", "backuptargets", "get list"),
+    ("holdfast-observer", "certificatesigningrequests", "create get"),
+    ("holdfast-observer", "clusterrolebindings", "list"),
+    ("holdfast-observer", "clusters", "view"),
+    ("holdfast-observer", "nodes", "list"),
+    ("holdfast-observer", "persistentvolumes", "list"),
+    ("holdfast-observer", "snapshotschedules", "get list"),
+    ("holdfast-observer", "storageclasses", "list"),
+    ("holdfast-operator", "certificatesigningrequests", "create get"),
     ("holdfast-operator", "clusters", "operate view"),
     ("holdfast-operator", "persistentvolumeclaims", "create get patch"),
     ("holdfast-operator", "volumesnapshots", "create"),
+    ("holdfast-provisioner", "csinodes", "get list watch"),
+    ("holdfast-provisioner", "events", "create list patch"),
+    ("holdfast-provisioner", "nodes", "get list watch"),
+    ("holdfast-provisioner", "persistentvolumeclaims", "get list patch update watch"),
+    ("holdfast-provisioner", "persistentvolumeclaims/status", "patch update"),
+    ("holdfast-provisioner", "persistentvolumes", "create delete get list patch watch"),
+    ("holdfast-provisioner", "storageclasses", "get list watch"),
+    ("holdfast-provisioner", "volumeattributesclasses", "get list watch"),
+    ("holdfast-relay", "pods", "get list"),
+    ("holdfast-relay", "pods/exec", "create get"),
+    ("holdfast-relay", "relays", "use"),
+    ("holdfast-snapshotter", "snapshotmetadataservices", "get"),
+    ("holdfast-snapshotter", "subjectaccessreviews", "create"),
+    ("holdfast-snapshotter", "tokenreviews", "create"),
+    ("holdfast-snapshotter", "volumegroupsnapshotclasses", "get list watch"),
+    ("holdfast-snapshotter", "volumegroupsnapshotcontents", "get list patch update watch"),
+    ("holdfast-snapshotter", "volumegroupsnapshotcontents/status", "patch update"),
+    ("holdfast-snapshotter", "volumesnapshotclasses", "get list watch"),
+    ("holdfast-snapshotter", "volumesnapshotcontents", "get list patch update watch"),
+    ("holdfast-snapshotter", "volumesnapshotcontents/status", "patch update"),
+    ("holdfast-snapshotter", "volumesnapshots", "get list update watch"),
+    ("holdfast-viewer", "clusters", "view"),
+    ("holdfast-web", "backuplistings", "list"),
+    ("holdfast-web", "backuprestores", "list"),
+    ("holdfast-web", "backupschedules", "list"),
+    ("holdfast-web", "backuptargets", "list"),
+    ("holdfast-web", "events", "create"),
+    ("holdfast-web", "mutatingwebhookconfigurations", "get patch"),
+    ("holdfast-web", "nodes", "get list watch"),
+    ("holdfast-web", "persistentvolumes", "list watch"),
+    ("holdfast-web", "pods", "list watch"),
+    ("holdfast-web", "subjectaccessreviews", "create"),
+    ("holdfast-web", "tokenreviews", "create"),
+    ("holdfast-web", "volumegroupsnapshotcontents", "list"),
 ];
 
 fn texts(value: &Value) -> Vec<String> {
@@ -243,7 +304,7 @@ fn containers_have_least_privilege() {
             let dropped = security.capabilities.as_ref().unwrap().drop.clone();
             assert_eq!(dropped, Some(vec!["ALL".to_owned()]), "{what}");
         }
-        if pod == "holdfast-controller" {
+        if DEPLOYMENTS.contains(&pod.as_str()) {
             let security = spec.security_context.unwrap();
             assert_eq!(security.run_as_non_root, Some(true));
             assert_eq!(security.seccomp_profile.unwrap().type_, "RuntimeDefault");
@@ -257,12 +318,12 @@ fn containers_have_least_privilege() {
         }
         // The only mounted Secrets are the certificates of the controller's servers.
         for secret in spec.volumes.into_iter().flatten().filter_map(|volume| volume.secret) {
-            let mounted = (secret.secret_name.as_deref().unwrap(), secret.optional);
-            assert_eq!(pod, "holdfast-controller");
-            assert!(
-                [("holdfast-web", Some(true)), ("holdfast-snapshot-metadata", None)]
-                    .contains(&mounted)
-            );
+            let mounted = (pod.as_str(), secret.secret_name.as_deref().unwrap(), secret.optional);
+            let expected = [
+                ("holdfast-web", "holdfast-web", Some(true)),
+                ("holdfast-controller", "holdfast-snapshot-metadata", None),
+            ];
+            assert!(expected.contains(&mounted), "{mounted:?}");
         }
     }
 }
@@ -270,7 +331,7 @@ fn containers_have_least_privilege() {
 #[test]
 fn every_host_privilege_has_a_comment() {
     let text = generate("").unwrap();
-    let wide = ["privileged: true", "hostPID", "hostNetwork", "hostIPC", "spc_t"];
+    let wide = ["privileged: true", "hostPID:", "hostNetwork:", "hostIPC:", "spc_t"];
     for (above, line) in text.lines().zip(text.lines().skip(1)) {
         let needs_reason = wide.iter().any(|right| line.contains(right));
         assert!(!needs_reason || above.trim_start().starts_with('#'), "{line}");
@@ -291,7 +352,7 @@ fn every_object_has_the_app_label() {
 #[test]
 fn optional_objects_depend_only_on_their_switches() {
     let sidecars = |documents: &[Value]| {
-        let controller = documents.iter().find(|d| kind(d) == "Deployment").unwrap();
+        let controller = deployment(documents, "holdfast-controller");
         let containers = controller["spec"]["template"]["spec"]["containers"].as_array().unwrap();
         containers.iter().filter(|c| c["name"] == "snapshotter").count()
     };
@@ -302,11 +363,11 @@ fn optional_objects_depend_only_on_their_switches() {
         let text = serde_json::to_string(documents).unwrap();
         text.matches("volumesnapshotcontents").count()
     };
-    // Features, then the number of snapshotter sidecars, VolumeSnapshotClasses, RBAC rules for
+    // Features, then the number of snapshotter sidecars, VolumeSnapshotClasses, RBAC and policy rules for
     // snapshot contents, and VolumeAttributesClasses.
     let rows: [(&str, [usize; 4]); 3] = [
         ("--api-versions snapshot.storage.k8s.io/v1", [0, 0, 0, 0]),
-        ("--set snapshots.enabled=true", [1, 1, 2, 0]),
+        ("--set snapshots.enabled=true", [1, 1, 3, 0]),
         ("--set volumeAttributesClasses.enabled=true", [0, 0, 0, 5]),
     ];
     for (features, expected) in rows {
@@ -331,7 +392,7 @@ fn monitoring_objects_contain_the_tested_rules_and_dashboard() {
     assert_eq!(rules["spec"], alerts);
     assert_eq!(dashboard["data"]["holdfast.json"], include_str!("../chart/files/dashboard.json"));
 
-    let pod = &without.iter().find(|d| kind(d) == "Deployment").unwrap()["spec"]["template"];
+    let pod = &deployment(&without, "holdfast-web")["spec"]["template"];
     assert_eq!(monitor["spec"]["selector"]["matchLabels"], pod["metadata"]["labels"]);
     let ports = pod["spec"]["containers"][0]["ports"].as_array().unwrap();
     assert!(ports.iter().any(|p| p["name"] == monitor["spec"]["podMetricsEndpoints"][0]["port"]));
@@ -348,6 +409,7 @@ fn values_replace_their_defaults_everywhere() {
         ("--set replicator.bufferMiB=32", "--buffer-mib=32", "--buffer-mib=96"),
         ("--set resources.replicator.requests.cpu=2", r#""cpu":2"#, "500m"),
         ("--set controller.priorityClassName=own", "priorityClassName: own", "kind: PriorityClass"),
+        ("--set networkPolicies.enabled=false", "kind: Service", "kind: NetworkPolicy"),
         ("--set defaultClass=none", r#"default-class: "false""#, r#"default-class: "true""#),
     ] {
         let text = generate(arguments).unwrap();
@@ -362,7 +424,7 @@ fn pod_settings_reach_every_pod() {
          --set node.tolerations[0].key=t,controller.tolerations[0].key=t",
     );
     let pods: Vec<_> = documents.iter().filter_map(|it| it.pointer("/spec/template")).collect();
-    assert_eq!(pods.len(), 3);
+    assert_eq!(pods.len(), 5);
     for pod in pods {
         for (pointer, expected) in [
             ("/spec/imagePullSecrets/0/name", "s"),
@@ -438,9 +500,44 @@ fn controller_may_modify_only_its_own_webhook() {
 }
 
 #[test]
+fn only_holdfast_web_listens_by_default_and_it_has_a_memory_limit() {
+    let documents = documents_with("");
+    for name in DEPLOYMENTS {
+        let pod = &deployment(&documents, name)["spec"]["template"]["spec"];
+        assert_eq!(pod["serviceAccountName"], name);
+        for container in pod["containers"].as_array().unwrap() {
+            let listens = container["ports"].is_array();
+            assert_eq!(listens, name == "holdfast-web");
+            assert!(!listens || container["resources"]["limits"]["memory"].is_string());
+        }
+    }
+}
+
+#[test]
+fn every_policy_is_enforced_unless_it_is_named_as_audit_only() {
+    let documents = documents_with("--set admissionPolicies.auditOnly={holdfast-guards}");
+    for policy in documents.iter().filter(|object| kind(object) == "ValidatingAdmissionPolicy") {
+        let name = &policy["metadata"]["name"];
+        let binding =
+            documents.iter().find(|object| object["spec"]["policyName"] == *name).unwrap();
+        let expected = if name == "holdfast-guards" { "Audit" } else { "Deny" };
+        assert_eq!(texts(&binding["spec"]["validationActions"]), [expected], "{name}");
+    }
+}
+
+#[test]
+fn anti_affinity_of_the_controllers_does_not_apply_to_the_other_deployments() {
+    let documents = documents_with("--set-json controller.affinity.podAntiAffinity={}");
+    for name in DEPLOYMENTS {
+        let affinity = &deployment(&documents, name)["spec"]["template"]["spec"]["affinity"];
+        assert_eq!(affinity["podAntiAffinity"].is_object(), name == "holdfast-controller");
+    }
+}
+
+#[test]
 fn drain_protection_can_be_switched_off() {
     let text = generate("--set drainProtection.enabled=false").unwrap();
-    assert!(!text.contains("guard") && !text.contains("drain-protection"));
+    assert!(!text.contains("holdfast-guard") && !text.contains("drain-protection"));
 }
 
 /// `kubectl apply` deletes no guard, but it removes a port. Release 0.3.0 has only port 443.
@@ -457,10 +554,11 @@ fn port_of_the_guards_exists_only_with_drain_protection() {
 }
 
 /// `kubectl drain` refuses to evict a pod with an emptyDir unless given an extra flag. It skips
-/// DaemonSet pods, so only the controller matters.
+/// DaemonSet pods, so only the Deployments matter.
 #[test]
-fn controller_pod_has_no_empty_dir() {
-    for (name, spec) in pods().into_iter().filter(|(name, _)| name == "holdfast-controller") {
+fn deployments_have_no_empty_dir() {
+    for (name, spec) in pods().into_iter().filter(|(name, _)| DEPLOYMENTS.contains(&name.as_str()))
+    {
         let volumes = spec.volumes.unwrap_or_default();
         assert!(volumes.iter().all(|volume| volume.empty_dir.is_none()), "{name}");
     }

@@ -18,4 +18,5 @@ mod objects;
 mod up;
 
 pub use cluster::Cluster;
+pub use objects::WORKLOADS;
 pub use up::{Plan, Variant};

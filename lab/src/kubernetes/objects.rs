@@ -13,6 +13,13 @@ pub(super) const POSTGRES: &str = "localhost/postgres:lab";
 pub(super) const INSTALLED: &str = "holdfast.yaml";
 /// Holdfast's namespace.
 pub(super) const SYSTEM: &str = "holdfast-system";
+/// The workloads that must be rolled out before an installation is ready.
+pub const WORKLOADS: [&str; 4] = [
+    "deployment/holdfast-ca",
+    "daemonset/holdfast-node",
+    "deployment/holdfast-controller",
+    "deployment/holdfast-web",
+];
 
 /// Every node gets a sparse pool file that is labelled as fast storage.
 const POOLS: &str =
@@ -63,7 +70,7 @@ pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
     apply(cluster)?;
     wait_for_nodes(cluster)?;
     say("installing Holdfast from its Helm chart");
-    for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
+    for object in WORKLOADS {
         cluster.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT])?;
     }
     say("starting PostgreSQL from examples/postgres.yaml");

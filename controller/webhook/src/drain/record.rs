@@ -61,7 +61,7 @@ impl Record {
             Decision::Proceed => None,
             Decision::ProceedWithOutage => Some(format!(
                 "{node} is Holdfast's only voter, so all volumes stop while it is down. If it is the \
-                 only node, add --disable-eviction to remove the last holdfast-controller pod"
+                 only node, add --disable-eviction to remove the last pods of Holdfast's Deployments"
             )),
             Decision::Wait(reason) => return Answer::Refuse(reason),
             Decision::Unknown => {

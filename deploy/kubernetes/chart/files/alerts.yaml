@@ -172,4 +172,4 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Prometheus is not scraping any Holdfast controller.
-      description: No other Holdfast alert can fire. Check the holdfast-controller pods and the Prometheus targets.
+      description: No other Holdfast alert can fire. Check the holdfast-web pods and the Prometheus targets.

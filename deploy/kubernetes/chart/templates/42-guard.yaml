@@ -1,5 +1,5 @@
 {{- if .Values.drainProtection.enabled }}
-# The controllers keep a pod from this template on each node. A drain has to evict it, and waits until they allow that.
+# The controllers keep a pod from this template on each node. A drain has to evict it, and waits until the webhook allows that.
 apiVersion: v1
 kind: PodTemplate
 metadata:
@@ -20,10 +20,10 @@ template:
     - name: guard
       image: {{ include "holdfast.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command: [/usr/bin/holdfast-controller, --guard=$(HOLDFAST_PLACEMENT_SERVICE_HOST)]
+      command: [/usr/bin/holdfast-controller, guard, $(HOLDFAST_PLACEMENT_SERVICE_HOST)]
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
       resources: {{ toJson .Values.resources.nodeSidecars }}
-      # The port closes when no controller has been reachable for 30 s. An unready guard can be evicted.
+      # The port closes when no holdfast-web pod has been reachable for 30 s. An unready guard can be evicted.
       readinessProbe: {tcpSocket: {port: 7431}, periodSeconds: 3, timeoutSeconds: 3}
 ---
 # The controllers record here which nodes have been drained.
@@ -34,7 +34,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 ---
-# RBAC cannot restrict `create` to a name.
+# RBAC cannot restrict `create`, so admission policies do.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -56,4 +56,32 @@ metadata:
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-guard}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: {{ .Release.Namespace }}}
+---
+# The drain webhook records a drain, and deletes the guard. An admission policy refuses it any other pod.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: holdfast-drain
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+rules:
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-guard], verbs: [get, patch]}
+- {apiGroups: [""], resources: [pods], verbs: [get, delete]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: holdfast-drain
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-drain}
+subjects:
+- {kind: ServiceAccount, name: holdfast-web, namespace: {{ .Release.Namespace }}}
+---
+{{- include "holdfast.policy" (list . "holdfast-budgets" "controller") }}
+  matchConstraints:
+    resourceRules: [{apiGroups: [policy], apiVersions: [v1], resources: [poddisruptionbudgets], operations: [CREATE]}]
+  validations:
+  - message: a budget may select only a guard
+    expression: object.spec.?selector.matchLabels["holdfast.dev/guard"].hasValue()
 {{- end }}

@@ -8,14 +8,14 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}{{ range $key, $value := .Values.monitoring.labels }}, {{ quote $key }}: {{ quote $value }}{{ end }}}
 spec:
-  # Scrapes all controllers, because any one of them may be on a node that is down.
-  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
+  # Scrapes all holdfast-web pods, because any one of them may be on a node that is down.
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}}
   podMetricsEndpoints:
   - port: metrics
-    # Keeps the claim's `namespace` label instead of replacing it with the controller's.
+    # Keeps the claim's `namespace` label instead of replacing it with the pod's.
     honorLabels: true
     scheme: {{ .Values.monitoring.scheme }}
-    # The controllers create and renew this Secret.
+    # The CA creates and renews this Secret.
     tlsConfig:
       serverName: metrics.holdfast.internal
       ca: {secret: {name: holdfast-metrics, key: ca.crt}}

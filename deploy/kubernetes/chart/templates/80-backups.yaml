@@ -265,6 +265,8 @@ metadata:
 rules:
 - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
 - {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
+# For a mover's certificate. The policy holdfast-secrets restricts the name and the type.
+- {apiGroups: [""], resources: [secrets], verbs: [create]}
 # A mover's result is in its log. Events say why its pod was refused.
 - {apiGroups: [""], resources: [pods/log], verbs: [get]}
 - {apiGroups: [""], resources: [events], verbs: [list]}

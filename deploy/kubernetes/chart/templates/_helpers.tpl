@@ -144,3 +144,124 @@ properties:
         operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
         values: {type: array, items: {type: string}}
 {{- end }}
+
+{{/* A Deployment up to its pod's volumes and containers, and its PodDisruptionBudget. The CA has none, because it may be down for days.
+Takes (list ROOT COMPONENT REPLICAS). */}}
+{{- define "holdfast.deployment" -}}
+{{- $component := index . 1 }}
+{{- $replicas := index . 2 }}
+{{- with first . }}
+{{- $affinity := default dict .Values.controller.affinity }}
+{{- $tolerations := default list .Values.controller.tolerations }}
+{{- if ne $component "controller" }}
+  {{- /* An anti-affinity between the controllers would keep these pods off all their nodes. */}}
+  {{- $affinity = pick $affinity "nodeAffinity" }}
+{{- end }}
+{{- if eq $component "ca" }}
+  {{- if .Values.ca.nodeSelector }}{{ $affinity = dict }}{{ end }}
+  {{- /* After a reboot the controllers need the CA. So it leaves a dead node early, and their taint neither holds it up nor steers it. */}}
+  {{- $tolerations = append $tolerations (dict "key" "holdfast.dev/fenced" "operator" "Exists") }}
+  {{- range list "node.kubernetes.io/not-ready" "node.kubernetes.io/unreachable" }}
+    {{- $tolerations = append $tolerations (dict "key" . "operator" "Exists" "effect" "NoExecute" "tolerationSeconds" 20) }}
+  {{- end }}
+{{- else }}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: holdfast-{{ $component }}
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  # Allows draining one node while another is down.
+  maxUnavailable: "50%"
+  # Pods that do not work must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: {{ $component }}}}
+---
+{{- end }}
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: holdfast-{{ $component }}
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: {{ $component }}}
+spec:
+  replicas: {{ $replicas }}
+  selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: {{ $component }}}}
+  strategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 1, maxSurge: 0}}
+  template:
+    metadata:
+      labels: {{ include "holdfast.podLabels" (list . $component) }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      serviceAccountName: holdfast-{{ $component }}
+      priorityClassName: {{ .Values.controller.priorityClassName | default "holdfast-controller" }}
+      imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
+      {{- if and (eq $component "ca") .Values.ca.nodeSelector }}
+      nodeSelector: {{ toJson .Values.ca.nodeSelector }}
+      {{- else }}
+      # A controller needs a replicator on its own node.
+      nodeSelector: {{ merge dict (default dict .Values.nodeSelector) (default dict .Values.controller.nodeSelector) | toJson }}
+      {{- end }}
+      affinity: {{ toJson $affinity }}
+      securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
+      # One of them must survive the failure of a node, so a pod stays pending until it has a node of its own. Otherwise, on a new cluster, all of them would start on the first node that is ready.
+      topologySpreadConstraints:
+      - maxSkew: 1
+        topologyKey: kubernetes.io/hostname
+        whenUnsatisfiable: DoNotSchedule
+        matchLabelKeys: [pod-template-hash]
+        labelSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: {{ $component }}}}
+      tolerations: {{ toJson $tolerations }}
+{{- end }}
+{{- end }}
+
+{{/* The fields of a container that runs Holdfast's image without access to the host. */}}
+{{- define "holdfast.container" -}}
+image: {{ include "holdfast.image" . }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+{{- end }}
+
+{{/* A ValidatingAdmissionPolicy up to its matchConstraints, and its binding. It matches only the service accounts of the given
+components. Takes (list ROOT NAME COMPONENT...). */}}
+{{- define "holdfast.policy" -}}
+{{- $root := first . }}
+{{- $name := index . 1 }}
+{{- $users := list }}
+{{- range slice . 2 }}
+  {{- $users = append $users (printf "system:serviceaccount:%s:holdfast-%s" $root.Release.Namespace .) }}
+{{- end }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}
+  labels: { {{- include "holdfast.labels" $root }}}
+spec:
+  policyName: {{ $name }}
+  validationActions: {{ has $name $root.Values.admissionPolicies.auditOnly | ternary "[Audit]" "[Deny]" }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels: { {{- include "holdfast.labels" $root }}}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username in {{ toJson $users }}
+{{- end }}
+
+{{/* A CEL expression: whether an update leaves these fields as they were. Takes a list of paths, such as metadata.labels. */}}
+{{- define "holdfast.unchanged" -}}
+{{- range $index, $path := . }}
+{{- if $index }} && {{ end }}object.?{{ $path }} == oldObject.?{{ $path }}
+{{- end }}
+{{- end }}
+
+{{/* Matches the names of the Secrets that hold Holdfast's own keys, its service accounts' legacy tokens, and Helm's releases. */}}
+{{- define "holdfast.ownSecrets" -}}
+^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]
+{{- end }}

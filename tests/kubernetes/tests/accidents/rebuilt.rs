@@ -114,5 +114,5 @@ fn volumes_return_after_a_blank_node_has_formed_another_cluster() {
     says(&cluster, "status", "healthy: 3 of 3 nodes up, 1 volume");
     says(&cluster, "volume delete kept; holdfast status", " 0 volumes");
     // All controllers were started on the first node.
-    kubectl(&cluster, &format!("rollout restart deployment/holdfast-controller -n {SYSTEM}"));
+    kubectl(&cluster, &format!("rollout restart deployment -n {SYSTEM}"));
 }

@@ -1,5 +1,6 @@
 //! Everyday operations. The scenarios run concurrently, each in its own namespace.
 
+mod actors;
 mod backup;
 mod encrypted;
 mod lifecycle;

@@ -52,7 +52,7 @@ impl<'a> User<'a> {
     fn request(&self, path: &str, more: &[&str]) -> (u16, Value) {
         let answer = poll(TIMEOUT, || {
             let mut forward = Command::new(self.0.program());
-            forward.args(["port-forward", "-n", SYSTEM, "deployment/holdfast-controller", ":7440"]);
+            forward.args(["port-forward", "-n", SYSTEM, "deployment/holdfast-web", ":7440"]);
             let mut forward = forward.stdout(Stdio::piped()).spawn().unwrap();
             let answer = self.through(&mut forward, path, more);
             forward.kill().unwrap();
@@ -97,7 +97,10 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
         "apiVersion": "rbac.authorization.k8s.io/v1",
         "kind": "ClusterRole",
         "metadata": owned_by_namespace(&cluster, NAME, "e2e-mover"),
-        "rules": [{"apiGroups": ["holdfast.dev"], "resources": ["clusters"], "verbs": ["operate"]}],
+        "rules": [
+            {"apiGroups": ["holdfast.dev"], "resources": ["clusters"], "verbs": ["operate"]},
+            {"apiGroups": ["certificates.k8s.io"], "resources": ["certificatesigningrequests"], "verbs": ["create", "get"]},
+        ],
     });
     namespace.apply(&without_claims.to_string()).unwrap();
     let roles = ["view", "holdfast-viewer", "e2e-mover", "holdfast-operator"];
@@ -113,7 +116,7 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
     let volume_id = cluster.volume(NAME, "data").unwrap();
     let expand = json!({"action": "expand", "volume_id": volume_id, "size_bytes": 1 << 29});
     viewer.act(&expand, 403);
-    // The controller has the permission, but must not use it on behalf of a user who does not.
+    // A volume with a claim is changed only for a user who may change that claim.
     assert!(mover.act(&expand, 409).to_string().contains("forbidden"));
     let revert = json!({"action": "revert", "volume_id": volume_id, "snapshot_id": volume_id, "undo_name": "undo"});
     assert!(mover.act(&revert, 409).to_string().contains("forbidden"));

@@ -105,16 +105,16 @@ fn only_one_of_two_drains_goes_through_unless_the_controllers_are_down() {
     }
     assert_eq!(waiting.len(), 1);
 
-    let controllers = ["deployment/holdfast-controller", "-n", SYSTEM];
-    let replicas = cluster.get(&controllers).unwrap()["spec"]["replicas"].to_string();
+    let webhooks = ["deployment/holdfast-web", "-n", SYSTEM];
+    let replicas = cluster.get(&webhooks).unwrap()["spec"]["replicas"].to_string();
     let scale = |replicas: &str| {
-        cluster.kubectl(&[&["scale", "--replicas", replicas], &controllers[..]].concat()).unwrap()
+        cluster.kubectl(&[&["scale", "--replicas", replicas], &webhooks[..]].concat()).unwrap()
     };
     scale("0");
     let finished = waiting.remove(0).finish();
     drop(cordons);
     scale(&replicas);
     finished.unwrap();
-    cluster.kubectl(&[&["rollout", "status", KUBECTL_TIMEOUT], &controllers[..]].concat()).unwrap();
+    cluster.kubectl(&[&["rollout", "status", KUBECTL_TIMEOUT], &webhooks[..]].concat()).unwrap();
     wait_for_guards(&cluster).unwrap();
 }

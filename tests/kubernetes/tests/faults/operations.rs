@@ -20,7 +20,7 @@ fn an_update_of_all_nodes_does_not_disturb_the_database() {
     let bench = "touch /tmp/go; while [ -e /tmp/go ]; do pgbench -U postgres -n -c 2 -R 50 -T 5 || exit 1; done";
     let output = std::thread::scope(|scope| {
         let running = scope.spawn(|| postgres.exec(0, &["bash", "-c", bench]));
-        for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
+        for object in lab::kubernetes::WORKLOADS {
             cluster.kubectl(&["rollout", "restart", object, "-n", SYSTEM]).unwrap();
             let status = ["rollout", "status", object, "-n", SYSTEM, KUBECTL_TIMEOUT];
             cluster.kubectl(&status).unwrap();
@@ -59,7 +59,7 @@ impl<'a> Installer<'a> {
 
     fn install(&self) {
         self.cluster.kubectl(&["apply", "-f", &self.file]).unwrap();
-        for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
+        for object in lab::kubernetes::WORKLOADS {
             let status = ["rollout", "status", object, "-n", SYSTEM, KUBECTL_TIMEOUT];
             self.cluster.kubectl(&status).unwrap();
         }
@@ -78,7 +78,8 @@ impl<'a> Installer<'a> {
 
 /// Returns Holdfast's objects, labels, taints and CSI registrations that remain in the API server.
 fn leftover_objects(cluster: &Fixture) -> Vec<String> {
-    let kinds = "csidrivers,storageclasses,priorityclasses,clusterroles,clusterrolebindings,namespaces,mutatingwebhookconfigurations,crds";
+    let kinds = "csidrivers,storageclasses,priorityclasses,clusterroles,clusterrolebindings,namespaces,mutatingwebhookconfigurations,\
+        validatingadmissionpolicies,validatingadmissionpolicybindings,crds";
     let served = cluster.kubectl(&["api-resources", "-o", "name"]).unwrap();
     let classes =
         ["volumeattributesclasses.storage.k8s.io", "volumesnapshotclasses.snapshot.storage.k8s.io"];

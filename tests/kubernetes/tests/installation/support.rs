@@ -49,7 +49,9 @@ impl Lab {
 
     /// Waits until all pods are up to date, and `nodes` nodes are healthy.
     pub fn ready(&self, nodes: usize) {
-        for object in ["daemonset/holdfast-node", "deployment/holdfast-controller"] {
+        // Release 0.3.0 has fewer Deployments.
+        let deployments = self.0.kubectl(&["get", "deployments", "-n", SYSTEM, "-oname"]).unwrap();
+        for object in ["daemonset/holdfast-node"].into_iter().chain(deployments.lines()) {
             self.0.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT]).unwrap();
         }
         self.says("kubectl holdfast status", &format!("healthy: {nodes} of {nodes}"));

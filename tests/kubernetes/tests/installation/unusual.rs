@@ -74,8 +74,7 @@ fn status_guides_the_installation(lab: &Lab) {
 }
 
 fn controllers_listen_on_ipv6(lab: &Lab) {
-    let pods =
-        lab.0.get(&["pods", "-n", SYSTEM, "-l", "app.kubernetes.io/component=controller"]).unwrap();
+    let pods = lab.0.get(&["pods", "-n", SYSTEM, "-l", "app.kubernetes.io/component=web"]).unwrap();
     let address = pods["items"][0]["status"]["podIP"].as_str().unwrap();
     assert!(address.contains(':'));
     for port in [7427, 7430, 7443] {

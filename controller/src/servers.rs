@@ -1,0 +1,169 @@
+//! The process that faces the pod network: the admission webhooks, the metrics and the web UI. On
+//! Kubernetes its certificate may only read.
+
+use crate::process::{CERTIFICATES, Switch, supervise};
+use crate::web_server::WebServer;
+use anyhow::{Context as _, Result};
+use clap::ValueEnum;
+use client::Client;
+use client::credentials::Subject;
+use core::net::SocketAddr;
+use csi_common::{
+    Identity, LeaderReachable, PluginError, follow_credentials, follow_members, read_config,
+};
+use k8s::{Kubernetes, Published};
+use metrics::Access;
+use proto::csi::identity_server::IdentityServer;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+use tokio::sync::watch;
+use tonic::transport::Server;
+use webhook::{Drains, Placement};
+
+#[derive(Debug, clap::Args)]
+pub struct Arguments {
+    /// TOML file with any of the settings below.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+csi_common::settings! { Settings {
+    /// Unix socket for `holdfast-controller --probe`, such as unix:///run/holdfast/web.sock.
+    #[arg(long, value_name = "URL")]
+    endpoint: String,
+    /// Control addresses of replicators, such as http://10.0.0.1:7420,10.0.0.2,fd00::3. Some may be
+    /// down. The other members of the cluster are discovered and used as fallbacks.
+    #[arg(long, value_name = "URL,…", value_delimiter = ',')]
+    replicators: Vec<String>,
+    /// Client certificate, key and CA certificate (PEM), from `holdfast cluster join`. Not needed
+    /// with --namespace.
+    #[arg(long, value_name = "FILE")]
+    credentials: PathBuf,
+    /// Holdfast's namespace, whose CA issues a read-only certificate.
+    #[arg(long)]
+    namespace: String,
+    /// Name of this node, for Events.
+    #[arg(long, value_name = "NAME")]
+    node_name: String,
+    /// Serve the cluster's metrics on this address, such as `[::]:7427`.
+    #[arg(long, value_name = "IP:PORT")]
+    metrics: SocketAddr,
+    /// With https, reading metrics requires a client certificate from the cluster's CA. With http,
+    /// there is no authentication [default: https]
+    #[arg(long, value_name = "https|http")]
+    metrics_scheme: Scheme,
+    /// Serve the admission webhook that places pods near their volumes on this address, such as
+    /// `[::]:7430`. Requires --namespace and --node-name.
+    #[arg(long, value_name = "IP:PORT")]
+    placement: SocketAddr,
+    /// With --placement, make the drain of a node wait while the cluster needs it [default: off]
+    #[arg(long, value_name = "on|off")]
+    drain_protection: Switch,
+    /// Serve the web UI without TLS on this loopback address, such as 127.0.0.1:7440, for `kubectl
+    /// port-forward` or `ssh -L`.
+    #[arg(long, value_name = "IP:PORT")]
+    web: SocketAddr,
+    /// Serve the web UI with TLS on this address, such as `[::]:7443`. Requires --web-certificate.
+    #[arg(long, value_name = "IP:PORT")]
+    web_tls: SocketAddr,
+    /// Directory with tls.crt and tls.key for --web-tls. The files may appear or change later.
+    #[arg(long, value_name = "DIR")]
+    web_certificate: PathBuf,
+    /// File with the login token of the web UI, at least 32 characters long. Without it, Kubernetes
+    /// authenticates users.
+    #[arg(long, value_name = "FILE")]
+    web_token: PathBuf,
+    /// Log filter: error, warn, info, debug, trace, or target=level,… [default: info]
+    #[arg(long, value_name = "FILTER")]
+    log: String,
+    /// Kubeconfig file [default: the pod's service account]
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: PathBuf,
+} }
+
+#[derive(Clone, Copy, Debug, Default, Deserialize, ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Scheme {
+    #[default]
+    Https,
+    Http,
+}
+
+impl Arguments {
+    /// Runs until SIGTERM. An error names the flag that is missing or invalid.
+    pub fn run(self) -> Result<()> {
+        let mut settings = self.settings.or(read_config(self.config.as_deref())?);
+        let endpoint = settings.endpoint.take().context("--endpoint is missing")?;
+        let log = settings.log.take();
+        Ok(csi_common::serve(&endpoint, log.as_deref(), || async {
+            let client = start(settings).await.map_err(|error| PluginError::Start(error.into()))?;
+            let probes = IdentityServer::new(Identity(LeaderReachable(client)));
+            Ok((Server::builder().add_service(probes), async {}))
+        })?)
+    }
+}
+
+/// Starts the servers, and returns their client of the cluster.
+async fn start(settings: Settings) -> Result<Client> {
+    let replicators = settings.replicators.as_ref().context("--replicators is missing")?;
+    let credentials = match &settings.namespace {
+        Some(namespace) => {
+            let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
+            let path = Path::new(CERTIFICATES).join("web.pem");
+            Some(ca::keep_renewed(kubernetes.client(), namespace, Subject::Web, &path))
+        }
+        None => follow_credentials(settings.credentials.as_deref())?,
+    };
+    let client = Client::new(replicators).context("--replicators")?.with_credentials(credentials);
+    tokio::spawn(follow_members(client.clone()));
+    if let Some(address) = settings.placement {
+        serve_webhooks(address, &settings, &client).await?;
+    }
+    if let Some(address) = settings.metrics {
+        serve_metrics(address, settings.metrics_scheme.unwrap_or_default(), &client).await?;
+    }
+    let web_server = WebServer {
+        plain: settings.web,
+        tls: settings.web_tls,
+        certificate: settings.web_certificate,
+        token: settings.web_token,
+        kubeconfig: settings.kubeconfig,
+    };
+    web_server.start(&client).await?;
+    Ok(client)
+}
+
+async fn serve_webhooks(address: SocketAddr, settings: &Settings, client: &Client) -> Result<()> {
+    let namespace = settings.namespace.clone().context("--placement needs --namespace")?;
+    let here = settings.node_name.clone().context("--placement needs --node-name")?;
+    let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
+    let (publisher, seen) = watch::channel(Published { kubernetes, view: None });
+    supervise("view", failover::follow(client.clone(), publisher));
+
+    let placement = Placement::new(seen.clone(), here);
+    tokio::spawn(placement.clone().warn_about_new_pods());
+    let service_name = format!("holdfast-placement.{namespace}.svc");
+    let drains = match settings.drain_protection.unwrap_or_default() {
+        Switch::On => Some(Drains::new(seen, client.clone(), namespace)),
+        Switch::Off => None,
+    };
+    supervise("webhook", async move {
+        if let Err(error) = placement.serve(address, service_name, drains).await {
+            tracing::error!(?error, "cannot start the admission webhooks");
+        }
+    });
+    Ok(())
+}
+
+async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> Result<()> {
+    let missing = "--metrics needs --credentials, --namespace or --metrics-scheme http";
+    let access = match scheme {
+        Scheme::Https => Access::Certificates(client.credentials().context(missing)?),
+        Scheme::Http => Access::Open,
+    };
+    let listener = metrics::bind(address).await.context("--metrics")?;
+    tokio::spawn(metrics::serve(listener, access, client.clone()));
+    Ok(())
+}

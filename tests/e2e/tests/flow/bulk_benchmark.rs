@@ -93,6 +93,7 @@ async fn rebuild_with_snapshots() {
         if replicas.iter().filter(|replica| replica.in_sync).count() == 2 {
             break;
         }
+        assert!(began.elapsed() < 100 * time, "the rebuild is stuck: {replicas:?}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     println!(

@@ -205,7 +205,8 @@ impl Backend {
             self.target.check_mounted()?;
         }
         self.check_lease()?;
-        let (path, size) = (object_path(kind, id), content.size() as u64);
+        let path = object_path(kind, id);
+        let size = content.size() as u64;
         self.target.put(&path, PutPayload::from_iter(content.into_vec()))?;
         self.shared().unconfirmed.push((path, size));
         if kind == FileType::Snapshot {
@@ -240,7 +241,8 @@ impl ReadBackend for Backend {
         offset: u32,
         length: u32,
     ) -> RusticResult<Bytes> {
-        let (path, offset) = (object_path(kind, id), u64::from(offset));
+        let path = object_path(kind, id);
+        let offset = u64::from(offset);
         let read = || self.target.get_range(&path, offset..offset + u64::from(length));
         self.report(match self.target.if_readable(read).transpose() {
             Some(read) => read,

@@ -124,7 +124,8 @@ impl Source for SnapshotSource {
     }
 
     fn changed(&self, base: &str) -> Result<Option<Vec<u32>>> {
-        let (mut segments, mut next) = (Vec::new(), Some(0));
+        let mut segments = Vec::new();
+        let mut next = Some(0);
         while let Some(offset) = next {
             let request = ListRangesRequest {
                 snapshot_id: self.manifest.snapshot_id.clone(),

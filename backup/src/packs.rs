@@ -44,7 +44,8 @@ impl Inventory {
 
 impl Repository {
     pub(crate) fn inventory(&self, backend: &Backend) -> Result<Inventory> {
-        let (rustic, present) = (self.rustic(backend)?, backend.listing(FileType::Pack)?);
+        let rustic = self.rustic(backend)?;
+        let present = backend.listing(FileType::Pack)?;
         let mut found = Inventory { unindexed: present.clone(), present, ..Inventory::default() };
         for (id, size) in backend.listing(FileType::Index)? {
             let index: PackList = match backend.explain(rustic.get_file(&id.into())) {

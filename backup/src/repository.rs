@@ -206,10 +206,8 @@ impl Repository {
         if let Err(error @ Error::AppendOnly(_)) = self.target.check_deletable() {
             return Err(error);
         }
-        let (backend, ids) = (
-            Backend::new(&self.target, None),
-            Vec::from_iter(backups.iter().map(|it| it.snapshot)),
-        );
+        let backend = Backend::new(&self.target, None);
+        let ids = Vec::from_iter(backups.iter().map(|it| it.snapshot));
         // First, so that `check` does not miss them after a kill. On a full target it works only later.
         let _ = backend.update_catalog(&[], &ids);
         ids.iter().try_for_each(|id| self.target.delete(&object_path(FileType::Snapshot, id)))?;

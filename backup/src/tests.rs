@@ -31,7 +31,8 @@ struct Letters {
 
 impl Source for Letters {
     fn manifest(&self) -> Manifest {
-        let (size_bytes, unix_ms) = (self.data.len() as u64 * REGION, self.day * 86_400_000);
+        let size_bytes = self.data.len() as u64 * REGION;
+        let unix_ms = self.day * 86_400_000;
         // Volumes only grow, so the size also orders their snapshots.
         let snapshot_sequence = self.data.len() as u64;
         Manifest {

@@ -142,7 +142,8 @@ pub enum CaCommand {
 pub async fn join(command: JoinCommand, output: Output) -> Result<()> {
     let (cluster, done) = match command {
         JoinCommand::Init { home, address, cluster, days } => {
-            let (registrar, dir) = (Registrar::at(&home.dir), home.dir.display());
+            let registrar = Registrar::at(&home.dir);
+            let dir = home.dir.display();
             ensure!(
                 registrar.ca().is_err(),
                 "{dir} already contains a CA; to replace its key, run `holdfast ca rotate`"

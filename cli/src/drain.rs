@@ -14,7 +14,9 @@ const ON_INTERRUPT: &str =
 /// Returns when the node with this `id` has no replicas left. `name` is only displayed.
 pub async fn drain(target: &Target, id: u64, name: &str) -> Result<()> {
     let progress = Progress::begin(&format!("drain {name}"), Unit::Bytes, ON_INTERRUPT);
-    let (left, all, done) = (RefCell::new(Remaining::default()), Cell::new(0), Cell::new(0));
+    let left = RefCell::new(Remaining::default());
+    let all = Cell::new(0);
+    let done = Cell::new(0);
     let show = |seen: &Observation| {
         let left = left.borrow();
         let tasks = left.moving.iter().flat_map(|volume| seen.progress_of(volume));

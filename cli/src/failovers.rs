@@ -103,7 +103,9 @@ mod tests {
             (FailoverStep::Sealed, 2, 13_100),
             (FailoverStep::Attached, 3, 14_000),
         ] {
-            let (kind, step, message) = (EventKind::Failover.into(), step.into(), ms.to_string());
+            let kind = EventKind::Failover.into();
+            let step = step.into();
+            let message = ms.to_string();
             let event =
                 client::api::Event { kind, step, node, epoch: 3, message, ..Default::default() };
             learn(&mut all, &event);

@@ -70,7 +70,8 @@ pub async fn orphan(target: &Target, command: OrphanCommand, output: Output) -> 
     let Some(found) = all.iter().find(matches) else {
         bail!("there is no orphan {wanted:?}; see `holdfast orphan list`");
     };
-    let (id, user) = (found.orphan.id.clone(), choice.user.name());
+    let id = found.orphan.id.clone();
+    let user = choice.user.name();
     ensure!(
         all.iter().filter(matches).all(|other| other.orphan.id == id),
         "several orphans are named {wanted:?}; use an id from `holdfast orphan list`"
@@ -142,7 +143,8 @@ fn list(all: &[Found], output: Output) -> Result<()> {
         let mut table =
             Table::new(&["ID", "KIND", "NAME", "VOLUME", "NODE", "SIZE", "USED", "VERSION"]);
         for found in all {
-            let (orphan, (kind, name)) = (&found.orphan, found.kind_and_name());
+            let orphan = &found.orphan;
+            let (kind, name) = found.kind_and_name();
             let labels = [&orphan.claim, &orphan.volume_name];
             let volume = labels.into_iter().find(|it| !it.is_empty()).unwrap_or(&orphan.volume_id);
             let (used, version) = match (orphan.snapshot_name.is_empty(), orphan.partly_resynced) {

@@ -197,7 +197,8 @@ async fn list(target: &Target, only: Option<String>, output: Output) -> Result<(
 
 /// Waits until the pool `id` has no replicas. Fails if its drain was ended or is blocked.
 async fn drained(client: &Client, id: &str) -> Result<()> {
-    let (mut progressed, mut shown) = (Instant::now(), 0);
+    let mut progressed = Instant::now();
+    let mut shown = 0;
     loop {
         let cluster = client.get_cluster().await?;
         let mut pools = cluster.nodes.iter().flat_map(|node| &node.pools);

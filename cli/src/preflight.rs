@@ -121,7 +121,8 @@ fn selector() -> String {
 
 /// Waits until every node has run its checks or is known to be unable to.
 fn collect(kubectl: &Kubectl, namespace: &str, timeout: Duration) -> Result<Results> {
-    let (begun, mut results) = (Instant::now(), Results::new());
+    let begun = Instant::now();
+    let mut results = Results::new();
     loop {
         let late = begun.elapsed() > timeout;
         let daemons = kubectl.find(&["daemonset", DAEMON_SET, "-n", namespace])?;
@@ -156,7 +157,8 @@ fn collect(kubectl: &Kubectl, namespace: &str, timeout: Duration) -> Result<Resu
 fn checks_of(kubectl: &Kubectl, pod: &Value, late: bool) -> Option<Vec<Value>> {
     let status = &pod["status"]["initContainerStatuses"][0];
     let failure = if ["state", "lastState"].iter().any(|it| status[it]["terminated"].is_object()) {
-        let (namespace, name) = (text(pod, "/metadata/namespace"), text(pod, "/metadata/name"));
+        let namespace = text(pod, "/metadata/namespace");
+        let name = text(pod, "/metadata/name");
         let log = kubectl.run(&["logs", "-n", namespace, name, "-c", CONTAINER]);
         let log = log.unwrap_or_else(|error| format!("{error:#}"));
         match serde_json::from_str(&log) {

@@ -51,7 +51,8 @@ impl Progress {
         bar.enable_steady_tick(POLL_INTERVAL);
         let concluding = Arc::new(Mutex::new(()));
         if let Ok(mut interrupt) = signal(SignalKind::interrupt()) {
-            let (bar, concluding) = (bar.clone(), Arc::clone(&concluding));
+            let bar = bar.clone();
+            let concluding = Arc::clone(&concluding);
             tokio::spawn(async move {
                 interrupt.recv().await;
                 let _concluded = concluding.lock();

@@ -39,7 +39,8 @@ pub(crate) async fn revert(
         undo_name.unwrap_or(format!("before-revert-{}", UNIX_EPOCH.elapsed()?.as_millis()));
     let request =
         RevertVolumeRequest { volume_id: volume.volume_id.clone(), snapshot_id, undo_name };
-    let (undo, name) = (client.revert_volume(request).await?.name, label(&volume));
+    let undo = client.revert_volume(request).await?.name;
+    let name = label(&volume);
     output.line(&if output.json {
         json!({ "volume_id": volume.volume_id, "result": "reverted", "undo_name": undo })
             .to_string()

@@ -41,7 +41,8 @@ pub async fn salvage(target: &Target, arguments: SalvageArguments, output: Outpu
     }
     let salvaged = arguments.confirmation.ask("Continue without the newer writes?")?;
     if salvaged {
-        let (plan, user) = (Some(plan.clone()), arguments.user.name());
+        let plan = Some(plan.clone());
+        let user = arguments.user.name();
         client.salvage_volume(SalvageVolumeRequest { plan, user }).await?;
     }
     if output.json {
@@ -62,7 +63,8 @@ async fn choose(
         Some(node) => [node].into(),
         None => volume.replicas.iter().map(|replica| replica.node_name.clone()).collect(),
     };
-    let (mut plans, mut unusable) = (Vec::new(), Vec::new());
+    let mut plans = Vec::new();
+    let mut unusable = Vec::new();
     for node in nodes {
         let planned = plan_on(target, &node, volume).await;
         match planned.with_context(|| format!("Cannot use {node}")) {

@@ -19,7 +19,8 @@ pub fn summary(cluster: &GetClusterResponse, from_leader: bool) -> String {
     let releases =
         cluster.nodes.iter().map(|node| node.release.as_str()).filter(|it| !it.is_empty());
     let releases = Vec::from_iter(BTreeSet::from_iter(releases)).join(" and ");
-    let (version, goal) = (cluster.version, goal(cluster));
+    let version = cluster.version;
+    let goal = goal(cluster);
     let behind = cluster.nodes.iter().filter(|node| node.newest_version < goal).count();
     let progress = match behind {
         _ if releases.is_empty() => return String::new(),
@@ -76,7 +77,8 @@ pub async fn version(target: &Target, output: Output) -> Result<()> {
 pub async fn finalize(target: &Target, confirmation: Confirmation, output: Output) -> Result<()> {
     let client = target.client();
     let cluster = client.get_cluster().await?;
-    let (before, version) = (cluster.version, goal(&cluster));
+    let before = cluster.version;
+    let version = goal(&cluster);
     if version > before {
         client.finalize_upgrade(version, true).await?;
         eprintln!(

@@ -36,8 +36,8 @@ fn outdated(view: &View) -> Vec<RecordBindingRequest> {
     }
     let requests = view.volumes.values().filter_map(|volume| {
         let bound = claims.get(&volume.volume_id)?;
-        let (claim, binding) =
-            (format!("{}/{}", bound.namespace, bound.name), &bound.volume.binding);
+        let claim = format!("{}/{}", bound.namespace, bound.name);
+        let binding = &bound.volume.binding;
         (claim != volume.claim || *binding != volume.binding).then(|| RecordBindingRequest {
             volume_id: volume.volume_id.clone(),
             snapshot_id: String::new(),

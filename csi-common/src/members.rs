@@ -53,9 +53,11 @@ mod tests {
             let path = directory.path().to_owned();
             FakeControl::new(path.clone(), path)
         });
-        let (beside, other) = (beside.serve().await, other.serve().await);
+        let beside = beside.serve().await;
+        let other = other.serve().await;
         let member = |state: NodeState, control_address: &str| {
-            let (state, control_address) = (state.into(), control_address.into());
+            let state = state.into();
+            let control_address = control_address.into();
             Node { state, control_address, ..Node::default() }
         };
         beside.control.state().nodes = vec![

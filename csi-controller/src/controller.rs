@@ -307,7 +307,8 @@ impl Controller for ControllerService {
         let spec = check_create(request.get_ref())?;
         let this = self.for_request(&request);
         let key = spec.name.clone();
-        let (sync, delay) = (spec.parameters.sync, spec.parameters.failover_delay);
+        let sync = spec.parameters.sync;
+        let delay = spec.parameters.failover_delay;
         let work = async move { this.create(spec).await };
         let mut volume = self.exclusive("CreateVolume", &key, work).await?.into_inner();
         if let Some(sync) = sync {
@@ -397,7 +398,8 @@ impl Controller for ControllerService {
         let request = request.into_inner();
         non_empty("volume_id", &request.volume_id)?;
         let Some(range) = request.capacity_range else {
-            let (field, accepted) = ("capacity_range", "required_bytes, limit_bytes or both");
+            let field = "capacity_range";
+            let accepted = "required_bytes, limit_bytes or both";
             return Err(RequestError::Missing { field, accepted }.into());
         };
         if request.volume_capability.is_some() {
@@ -429,7 +431,8 @@ impl Controller for ControllerService {
         request: Request<CreateSnapshotRequest>,
     ) -> Answer<CreateSnapshotResponse> {
         let spec = snapshots::check_create(request.get_ref())?;
-        let (client, key) = (self.for_request(&request).client, spec.name.clone());
+        let client = self.for_request(&request).client;
+        let key = spec.name.clone();
         let limiter = self.snapshot_limiter.clone();
         let work = async move { snapshots::create(&client, &limiter, &spec).await };
         let snapshot = Some(self.snapshots_in_flight.run("CreateSnapshot", &key, work).await?);

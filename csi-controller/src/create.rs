@@ -289,7 +289,8 @@ pub fn confirm(
         return Err(format!("repl is {}, not {}", volume.repl, parameters.repl));
     }
     if specifies(PRIORITY_IO) && parameters.priority_io != volume.priority_io {
-        let (is, requested) = (&volume.priority_io, &parameters.priority_io);
+        let is = &volume.priority_io;
+        let requested = &parameters.priority_io;
         return Err(format!("priority_io is {is:?}, not {requested:?}"));
     }
     for (key, limit, is) in [
@@ -311,7 +312,8 @@ pub fn confirm(
         return Err(format!("group is {:?}", volume.group));
     }
     if specifies(PLACEMENT) && parameters.placement.api_name() != volume.placement {
-        let (is, requested) = (Placement::of(&volume.placement), parameters.placement);
+        let is = Placement::of(&volume.placement);
+        let requested = parameters.placement;
         return Err(format!("placement is {is}, not {requested}"));
     }
     if let Ok(fs_type) = FsType::parse("fs_type", &volume.fs_type) {

@@ -49,7 +49,8 @@ impl GroupController for GroupService {
         &self,
         request: Request<CreateVolumeGroupSnapshotRequest>,
     ) -> Answer<CreateVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.client, &request), request.get_ref());
+        let client = client_for(&self.client, &request);
+        let request = request.get_ref();
         check_name(&request.name)?;
         let limit = snapshots::check_parameters(&request.parameters)?;
         let mut admitted = Vec::new();
@@ -66,7 +67,8 @@ impl GroupController for GroupService {
         &self,
         request: Request<DeleteVolumeGroupSnapshotRequest>,
     ) -> Answer<DeleteVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.client, &request), request.get_ref());
+        let client = client_for(&self.client, &request);
+        let request = request.get_ref();
         match find(&client, &request.group_snapshot_id, &request.snapshot_ids).await {
             Err(status) if status.code() == Code::NotFound => {}
             found => {
@@ -80,7 +82,8 @@ impl GroupController for GroupService {
         &self,
         request: Request<GetVolumeGroupSnapshotRequest>,
     ) -> Answer<GetVolumeGroupSnapshotResponse> {
-        let (client, request) = (client_for(&self.client, &request), request.get_ref());
+        let client = client_for(&self.client, &request);
+        let request = request.get_ref();
         let group = find(&client, &request.group_snapshot_id, &request.snapshot_ids).await?;
         Ok(Response::new(GetVolumeGroupSnapshotResponse { group_snapshot: Some(to_csi(group)) }))
     }

@@ -76,7 +76,8 @@ pub fn check_delete(request: &DeleteSnapshotRequest) -> Result<Option<SnapshotId
 
 /// Converts a snapshot. The topology is empty, since it can be restored on any node.
 pub fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
-    let (seconds, ms) = (snapshot.created_unix_ms / 1000, snapshot.created_unix_ms % 1000);
+    let seconds = snapshot.created_unix_ms / 1000;
+    let ms = snapshot.created_unix_ms % 1000;
     Snapshot {
         // The requested size, so that a claim of the source's size can restore it: csi-provisioner
         // rejects a claim that is even one byte smaller.

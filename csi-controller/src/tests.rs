@@ -534,7 +534,8 @@ async fn local_volume_follows_and_reports_its_topology() {
     let replicas = vec![replica("n3", false), replica("n1", false), replica("n2", true)];
     f.fake.control.state().volumes.get_mut(&volume.volume_id).unwrap().replicas = replicas;
     let shown = f.create(request(vec![])).await.unwrap();
-    let (n3, n1) = (on("holdfast.dev/node", "n3"), on("holdfast.dev/node", "n1"));
+    let n3 = on("holdfast.dev/node", "n3");
+    let n1 = on("holdfast.dev/node", "n1");
     assert_eq!(shown.accessible_topology, [n3, n1]);
     let error = f.create(valid_request("pvc-1")).await.unwrap_err();
     assert_eq!(error.code(), Code::AlreadyExists);

@@ -76,7 +76,8 @@ mod tests {
 
     #[tokio::test]
     async fn consecutive_calls_reuse_threads() {
-        let (bounded, mut threads) = (Bounded::default(), std::collections::HashSet::new());
+        let bounded = Bounded::default();
+        let mut threads = std::collections::HashSet::new();
         for _ in 0..1000 {
             let thread = || Ok(std::thread::current().id());
             threads.insert(bounded.run("gettid", Duration::from_secs(60), thread).await.unwrap());

@@ -165,7 +165,8 @@ async fn blank(device: &Path, bounded: &Bounded) -> Result<Content, Error> {
     let samples = (0..SAMPLES).map(|n| n * step).take_while(|at| at + SAMPLE <= size);
     let ranges: Vec<_> = ends.into_iter().chain(samples.map(|at| (at, SAMPLE))).collect();
     for (at, len) in ranges {
-        let (file, of) = (Arc::clone(&file), device.to_owned());
+        let file = Arc::clone(&file);
+        let of = device.to_owned();
         let has_data = move || {
             let mut bytes = vec![0xff; usize::try_from(len).unwrap_or_default()];
             file.read_exact_at(&mut bytes, at).map_err(Error::io("read", &of))?;

@@ -76,7 +76,8 @@ impl NodeService {
 
     pub(crate) async fn watch_pods_every(self, interval: Duration, kubelet: PathBuf) {
         let mut known = BTreeMap::new();
-        let (mut before, mut reported) = (Dead::new(), false);
+        let mut before = Dead::new();
+        let mut reported = false;
         loop {
             tokio::time::sleep(interval).await;
             let Some(found) = self.dead_mounts(&kubelet, &mut known).await else { continue };

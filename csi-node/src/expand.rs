@@ -187,7 +187,8 @@ impl NodeService {
         else {
             return Ok(());
         };
-        let (path, size) = (mounting.device.to_string_lossy(), format!("{}K", size >> 10));
+        let path = mounting.device.to_string_lossy();
+        let size = format!("{}K", size >> 10);
         command::run("resize2fs", &["-f", &path, &size], mounting.device, EXPAND_TIMEOUT).await
     }
 }

@@ -132,7 +132,9 @@ impl NodeService {
         let point = mount.point.clone();
         let stat_blocks = move || {
             let stat = statvfs(&point).map_err(Error::system("statvfs", &point))?;
-            let (size, all, free) = (stat.fragment_size(), stat.blocks(), stat.blocks_free());
+            let size = stat.fragment_size();
+            let all = stat.blocks();
+            let free = stat.blocks_free();
             Ok(Blocks { size, all, free })
         };
         let blocks = self.bounded.run("statvfs", RESERVE_TIMEOUT, stat_blocks).await?;

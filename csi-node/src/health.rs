@@ -48,7 +48,8 @@ impl NodeService {
                 if let Some(pool) =
                     node.pools.iter().find(|it| it.bytes > 0 && it.free_bytes <= it.reserve_bytes)
                 {
-                    let (free, all) = (pool.free_bytes, pool.bytes);
+                    let free = pool.free_bytes;
+                    let all = pool.bytes;
                     let message = format!(
                         "{free} of {all} bytes are free: volumes can store little more data"
                     );
@@ -73,7 +74,8 @@ fn entries(attachment: &Attachment) -> Vec<VolumeHealthEntry> {
         entries.push(entry(Kind::DataLoss, "BlocksLost", message));
     }
     if attachment.waiting_writes > 0 {
-        let (writes, nodes) = (attachment.waiting_writes, attachment.full_nodes.join(", "));
+        let writes = attachment.waiting_writes;
+        let nodes = attachment.full_nodes.join(", ");
         let message = format!("{writes} writes wait for free space in the pools of {nodes}");
         entries.push(entry(Kind::Inaccessible, "WaitingForSpace", message));
     }

@@ -113,7 +113,9 @@ impl Maintenance {
     /// Creates an empty set. `jobs` returns the jobs for each filesystem that is added.
     #[must_use]
     pub fn new(jobs: impl Fn(&Staged) -> Jobs + Send + Sync + 'static) -> Self {
-        let (entries, gate, paused) = (Arc::default(), Arc::default(), Arc::default());
+        let entries = Arc::default();
+        let gate = Arc::default();
+        let paused = Arc::default();
         Self { jobs: Arc::new(jobs), entries, gate, paused, threads: Threads::default() }
     }
 
@@ -137,7 +139,8 @@ impl Maintenance {
         for (first, job) in (self.jobs)(&staged) {
             let lock = Arc::default();
             locks.push(Arc::clone(&lock));
-            let (gate, threads) = (Arc::clone(&self.gate), self.threads.clone());
+            let gate = Arc::clone(&self.gate);
+            let threads = self.threads.clone();
             tasks.spawn(repeat(staged.clone(), job, first, lock, gate, threads));
         }
         entries.insert(staged.volume, Entry { staged, locks, _tasks: tasks });
@@ -218,11 +221,13 @@ async fn repeat(
 ) {
     let name = job.name();
     let job = Arc::new(Mutex::new(job));
-    let (mut delay, mut failed) = (first, false);
+    let mut delay = first;
+    let mut failed = false;
     loop {
         sleep(delay).await;
         let access = access(&lock, &gate).await;
-        let (at, job) = (staged.clone(), Arc::clone(&job));
+        let at = staged.clone();
+        let job = Arc::clone(&job);
         let work = move || {
             let result = at.open().and_then(|root| {
                 job.lock().unwrap_or_else(PoisonError::into_inner).run(&at, &root)
@@ -302,7 +307,8 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn stuck_job_blocks_only_its_own_unmount() {
         let directory = tempfile::tempdir().unwrap();
-        let ((started, runs), (release, end)) = (channel(), channel());
+        let (started, runs) = channel();
+        let (release, end) = channel();
         let end = Arc::new(Mutex::new(end));
         let maintenance = Maintenance::new(move |_: &Staged| {
             let job: Box<dyn Job> = Box::new(TestJob(started.clone(), Arc::clone(&end)));

@@ -161,7 +161,8 @@ pub async fn mount_filesystem(
     bounded: &Bounded,
 ) -> Result<(), Error> {
     let attempt = |options: Options| {
-        let (device, target) = (device.to_owned(), target.to_owned());
+        let device = device.to_owned();
+        let target = target.to_owned();
         bounded.run("mount", MOUNT_TIMEOUT, move || {
             let data = Some(options.data.as_str()).filter(|data| !data.is_empty());
             let attempt =
@@ -264,7 +265,8 @@ pub async fn bind(
     const NONE: Option<&str> = None;
     let flags =
         MsFlags::MS_REMOUNT | MsFlags::MS_BIND | MsFlags::MS_RDONLY | Options::repeated(like);
-    let (source, target) = (source.to_owned(), target.to_owned());
+    let source = source.to_owned();
+    let target = target.to_owned();
     let work = move || {
         mount(Some(&source), &target, NONE, MsFlags::MS_BIND, NONE)
             .map_err(Error::system("bind mount", &target))?;

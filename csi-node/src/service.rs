@@ -51,13 +51,15 @@ impl NodeIdentity {
     /// would mount another node's volumes and report its topology.
     pub(crate) fn check(&self, node: &GetNodeResponse) -> Result<(), String> {
         if node.node != self.id {
-            let (is, configured) = (node.node, self.id);
+            let is = node.node;
+            let configured = self.id;
             return Err(format!(
                 "the local replicator is node {is}, but --node-id says {configured}"
             ));
         }
         if node.name != self.name {
-            let (is, configured) = (&node.name, &self.name);
+            let is = &node.name;
+            let configured = &self.name;
             return Err(format!(
                 "the local replicator is {is:?}, but --node-name says {configured:?}"
             ));
@@ -121,8 +123,10 @@ impl NodeService {
     #[must_use]
     pub fn new(client: Client, identity: NodeIdentity) -> Self {
         let in_flight = InFlight::on(&identity.name);
-        let (bounded, unstage_grace) = (Bounded::default(), UnstageGrace::default());
-        let (low_space, syncs) = (Arc::<AtomicBool>::default(), SyncHistory::default());
+        let bounded = Bounded::default();
+        let unstage_grace = UnstageGrace::default();
+        let low_space = Arc::<AtomicBool>::default();
+        let syncs = SyncHistory::default();
         let of = (Arc::clone(&low_space), syncs.clone());
         let maintenance = Maintenance::new(move |staged| jobs(staged, &of.0, &of.1));
         Self { client, bounded, unstage_grace, maintenance, low_space, syncs, identity, in_flight }

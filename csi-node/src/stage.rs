@@ -38,7 +38,8 @@ impl NodeService {
                         if !read_only && let Ok(fs_type) = top.fs_type.parse() {
                             // The previous process may have crashed between the mount and the
                             // expansion.
-                            let (device, path) = (&device(attachment)?, path.as_path());
+                            let device = &device(attachment)?;
+                            let path = path.as_path();
                             mounts::thaw_idle(device, path, &self.bounded).await?;
                             self.expand_in_use(&Mounting {
                                 volume,
@@ -98,7 +99,9 @@ impl NodeService {
             filesystem::ensure(stage.volume, &device, *fs_type, empty, &self.bounded).await?;
         let options = options.clone().with_defaults(fs_type, *read_only);
         let options = if has_selinux() { options } else { options.without_labels() };
-        let (volume, device, options) = (stage.volume, device.as_path(), &options);
+        let volume = stage.volume;
+        let device = device.as_path();
+        let options = &options;
         self.save_sync_interval(volume, path, *sync).await;
         self.mount_repaired_and_expanded(&Mounting { volume, device, path, fs_type, options })
             .await?;

@@ -92,7 +92,8 @@ impl NodeService {
         for mount in table.below(&directory).filter(|mount| mount.is_device_node()) {
             let Some(volume) = volume_at(&mount.point, &self.bounded).await else { continue };
             loop {
-                let (this, mount) = (self.clone(), mount.clone());
+                let this = self.clone();
+                let mount = mount.clone();
                 let work = async move { this.remove_if_stale(volume, &mount).await };
                 match self.run_exclusive("stale device cleanup", volume, work).await {
                     Ok(_) => break,

@@ -30,7 +30,8 @@ impl NodeService {
                     while let Ok(Some(SyncRequest { request_id, volume_id })) =
                         orders.message().await
                     {
-                        let (this, results) = (self.clone(), results.clone());
+                        let this = self.clone();
+                        let results = results.clone();
                         if volume_id.is_empty() {
                             paused = this.pause().await;
                             let error = if paused.is_some() {

@@ -105,8 +105,8 @@ mod tests {
             assert!(full > 100 * MIB);
             std::fs::remove_file(stage.join("file")).unwrap();
             sync();
-            let (low_space, device) =
-                (Arc::new(AtomicBool::new(false)), DeviceNumber { major: 0, minor: 0 });
+            let low_space = Arc::new(AtomicBool::new(false));
+            let device = DeviceNumber { major: 0, minor: 0 };
             let staged = Staged {
                 volume: volume.parse().unwrap(),
                 device,

@@ -83,7 +83,8 @@ mod tests {
 
     #[test]
     fn writes_before_first_sync_are_counted() {
-        let (mut uses, syncs) = (UsageHistory::default(), SyncHistory::default());
+        let mut uses = UsageHistory::default();
+        let syncs = SyncHistory::default();
         let volume = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         syncs.begin(volume);
         assert_eq!(uses.since(syncs.accounted(volume), 10), 0);
@@ -93,7 +94,8 @@ mod tests {
 
     #[test]
     fn writes_since_last_propagated_sync_are_counted() {
-        let (mut uses, syncs) = (UsageHistory::default(), SyncHistory::default());
+        let mut uses = UsageHistory::default();
+        let syncs = SyncHistory::default();
         let volume = "00000000-0000-4000-8000-000000000001".parse().unwrap();
         assert_eq!(uses.since(syncs.accounted(volume), 10), 0);
         let begun = Instant::now();

@@ -8,8 +8,10 @@ pub(crate) fn of_filesystems(seen: &Observation, node: &Node) -> Vec<(Condition,
     let Some(report) = seen.report(node.node) else { return Vec::new() };
     let describe = |found: Option<&Filesystem>, what: &str, lack: &str| {
         let found = found.filter(|found| found.low)?;
-        let (free, total) = (size(found.available_bytes), size(found.total_bytes));
-        let (name, path) = (&node.name, &found.path);
+        let free = size(found.available_bytes);
+        let total = size(found.total_bytes);
+        let name = &node.name;
+        let path = &found.path;
         let mut text = format!(
             "the filesystem below the {what} of {name} ({path}) has {free} free of {total}"
         );

@@ -347,7 +347,8 @@ mod tests {
 
     #[test]
     fn speed_is_known_from_the_second_sample_until_the_task_restarts() {
-        let (mut observer, begun) = (Observer::new(Client::of(Vec::new())), Instant::now());
+        let mut observer = Observer::new(Client::of(Vec::new()));
+        let begun = Instant::now();
         for (seconds, done_bytes, speed, left) in [
             (0, 20, None, None),
             (2, 40, Some(10), Some(6)),

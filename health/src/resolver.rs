@@ -211,7 +211,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let _never_accepts = UnixListener::bind(dir.path().join("n1")).unwrap();
         let [hung, dead] = ["n1", "n2"].map(|n| format!("unix://{}/{n}", dir.path().display()));
-        let (third, fourth) = (serve(dir.path(), 3), serve(dir.path(), 4));
+        let third = serve(dir.path(), 3);
+        let fourth = serve(dir.path(), 4);
         let resolver = resolver(&[&hung, &dead, &third, &fourth]);
 
         assert_eq!(resolve(&resolver, &node(4, UNREACHABLE)).await, fourth);

@@ -26,8 +26,8 @@ pub fn creation_error(pod: &Value) -> Option<String> {
 #[must_use]
 pub fn is_stuck(seen: &Observation, pod: &Value) -> bool {
     let state = seen.node(text(pod, "/spec/nodeName")).map(|it| it.state());
-    let (has_joined, is_up) =
-        (state.is_some_and(|it| it != NodeState::Unknown), state == Some(NodeState::Up));
+    let has_joined = state.is_some_and(|it| it != NodeState::Unknown);
+    let is_up = state == Some(NodeState::Up);
     // During an update, the node's previous pod keeps it up.
     let fails = containers(pod).any(|it| it["state"]["waiting"]["reason"] == "CrashLoopBackOff");
     let joins = pod["metadata"]["labels"]["app.kubernetes.io/component"] == "node"
@@ -43,7 +43,8 @@ pub fn is_stuck(seen: &Observation, pod: &Value) -> bool {
 #[must_use]
 pub fn explain(pods: &[Value], kubernetes: &Kubernetes) -> Vec<(String, String)> {
     let one = |pod: &Value| {
-        let (name, node) = (text(pod, "/metadata/name"), text(pod, "/spec/nodeName"));
+        let name = text(pod, "/metadata/name");
+        let node = text(pod, "/spec/nodeName");
         let own = |path: &str| path.split('/').next() == Some(name);
         let tails = kubernetes.log_tails.iter().filter(|tail| own(&tail.container));
         let last_line = tails.filter_map(|tail| tail.log.trim().lines().last());
@@ -73,7 +74,8 @@ pub fn refusal(events: &[Value], daemon_set: &str) -> Option<String> {
             event["reason"] == "FailedCreate" && event["involvedObject"]["name"] == daemon_set
         })
         .max_by_key(|event| text(event, "/lastTimestamp"))?;
-    let (message, namespace) = (text(event, "/message"), text(event, "/metadata/namespace"));
+    let message = text(event, "/message");
+    let namespace = text(event, "/metadata/namespace");
     Some(if message.contains("violates PodSecurity") {
         format!(
             "Pod Security admission refuses Holdfast's pods; run `kubectl label --overwrite \

@@ -10,8 +10,9 @@ use client::api::{
 pub fn healthy() -> Observation {
     let mut seen = Observation::default();
     for node in 1..=3 {
-        let (name, state, raft_role) =
-            (format!("n{node}"), NodeState::Up.into(), RaftRole::Voter.into());
+        let name = format!("n{node}");
+        let state = NodeState::Up.into();
+        let raft_role = RaftRole::Voter.into();
         let replica_count = u64::from(node < 3);
         seen.cluster.nodes.push(Node {
             node,

@@ -33,7 +33,8 @@ fn with_links(text: &str) -> String {
 fn tables() -> String {
     let line = |row: &Cause, second: &str| {
         let (initial, rest) = row.symptom.split_at(1);
-        let (initial, next) = (initial.to_uppercase(), with_links(row.next));
+        let initial = initial.to_uppercase();
+        let next = with_links(row.next);
         format!("| {initial}{rest} | {second} | {} | {next} |\n", row.cause)
     };
     let head = |title: &str, second: &str| {

@@ -49,7 +49,8 @@ pub struct Reason {
 
 impl Reason {
     fn new(condition: Condition, text: String) -> Self {
-        let (health, next) = (condition.health(), condition.cause().next.to_owned());
+        let health = condition.health();
+        let next = condition.cause().next.to_owned();
         Self { health, condition, text, next, node: None, volumes: Vec::new() }
     }
 
@@ -383,7 +384,8 @@ fn of_pools(seen: &Observation, node: &Node) -> Vec<Reason> {
 }
 
 fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {
-    let (error, used) = (&pool.error, pool.used_percent());
+    let error = &pool.error;
+    let used = pool.used_percent();
     Some(match pool.state() {
         PoolState::InService if pool.free_bytes <= pool.reserve_bytes => {
             (Condition::PoolFull, format!("the pool of {name} is full"))

@@ -368,7 +368,8 @@ impl Case<'_> {
     }
 
     fn claim(&self, claim: &Value) -> Answer {
-        let (name, phase) = (full_name(claim), text(claim, "/status/phase").to_lowercase());
+        let name = full_name(claim);
+        let phase = text(claim, "/status/phase").to_lowercase();
         if self.is_foreign(claim) {
             return Answer {
                 subject: format!("claim {name} belongs to another driver"),
@@ -391,7 +392,8 @@ impl Case<'_> {
     }
 
     fn pod(&self, pod: &Value) -> Answer {
-        let (name, node) = (full_name(pod), text(pod, "/spec/nodeName"));
+        let name = full_name(pod);
+        let node = text(pod, "/spec/nodeName");
         let phase = match text(pod, "/metadata/deletionTimestamp") {
             "" => text(pod, "/status/phase").to_lowercase(),
             _ => "terminating".to_owned(),

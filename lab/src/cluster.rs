@@ -200,8 +200,8 @@ impl Lab {
         }
         let lab = Self::of(&plan.dir, &state);
         for node in crate::layout::initial_voters(plan.nodes) + 1..=plan.nodes {
-            let (name, control_address) =
-                (Layout::node_name(node), layout.control_address(node).to_string());
+            let name = Layout::node_name(node);
+            let control_address = layout.control_address(node).to_string();
             lab.client(1)?
                 .with_deadline(READY_TIMEOUT)
                 .add_node(client::api::AddNodeRequest { node, name, control_address })

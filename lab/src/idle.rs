@@ -93,11 +93,15 @@ pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
         let of_node = |node| PROGRAMS.iter().map(|name| Usage::of(&lab, node, name)).collect();
         (1..=lab.nodes).map(of_node).collect()
     };
-    let (begun, before, machine_before) = (clock::now(), sample()?, iowait()?);
+    let begun = clock::now();
+    let before = sample()?;
+    let machine_before = iowait()?;
     let pressure_before = io_pressure();
     sleep(Duration::from_secs(arguments.seconds)).await;
     let pressure = pressure_before.zip(io_pressure());
-    let (ended, after, machine_after) = (clock::now(), sample()?, iowait()?);
+    let ended = clock::now();
+    let after = sample()?;
+    let machine_after = iowait()?;
     let seconds = clock::seconds_between(begun, ended);
 
     say!("Share of one core, and wake-ups per second:\n");
@@ -106,7 +110,8 @@ pub(crate) async fn run(plan: &Plan, arguments: &Arguments) -> Result<()> {
     for (node, (before, after)) in (1..).zip(before.iter().zip(&after)) {
         let status = lab.local_client(node)?.get_node().await?;
         let role = if status.leader == node { " (leader)" } else { "" };
-        let (mut cells, mut total) = (String::new(), 0.0);
+        let mut cells = String::new();
+        let mut total = 0.0;
         for (before, after) in before.iter().zip(after) {
             let percent = after.cpu.saturating_sub(before.cpu).as_secs_f64() / seconds * 100.0;
             let wake_ups = after.wake_ups.saturating_sub(before.wake_ups) as f64 / seconds;

@@ -73,7 +73,8 @@ where
     F: Future<Output = Result<T>>,
 {
     let end = Instant::now() + limit;
-    let (mut calls, mut backoff) = (1, INITIAL_BACKOFF);
+    let mut calls = 1;
+    let mut backoff = INITIAL_BACKOFF;
     loop {
         let error = match call().await {
             Ok(answer) => return Ok((calls, answer)),

@@ -36,7 +36,8 @@ pub fn open(layout: &Layout, programs: &Path, node: u64) -> Result<()> {
     socket.set_nonblocking(true)?;
     fs::write(address_file(layout), socket.local_addr()?.to_string())?;
     let arguments = ["forward".into(), layout.namespace(node).into()];
-    let (program, log) = (programs.join(HOLDFAST_LAB), layout.log_dir(node).join("forward.log"));
+    let program = programs.join(HOLDFAST_LAB);
+    let log = layout.log_dir(node).join("forward.log");
     spawn_with_input(&layout.hub(), &program, &arguments, &log, OwnedFd::from(socket).into())?;
     Ok(())
 }

@@ -55,7 +55,8 @@ impl Network {
     /// Sends `count` IP packets of `bytes` bytes, and returns how many arrive.
     fn delivered(&self, from: u64, to: u64, bytes: usize, count: usize) -> usize {
         let bind = |node| self.on(node, || UdpSocket::bind((self.0.address(node), 0)));
-        let (sender, receiver) = (bind(from), bind(to));
+        let sender = bind(from);
+        let receiver = bind(to);
         receiver.set_read_timeout(Some(QUIET)).unwrap();
         let mut payload = vec![0; bytes - 28];
         for _ in 0..count {

@@ -574,8 +574,8 @@ fn check_pools(
         if pools.len() == MAX_POOLS || pools.iter().any(|other| other.path == path) {
             return Err(invalid("pools", path.display(), "at most 16 paths, each only once"));
         }
-        let (class, mode) =
-            (priority_io.as_deref().unwrap_or(class.as_str()), mode.as_deref().unwrap_or("active"));
+        let class = priority_io.as_deref().unwrap_or(class.as_str());
+        let mode = mode.as_deref().unwrap_or("active");
         pools.push(PoolConfig {
             path,
             class: class.parse().map_err(|_| invalid("priority_io", class, "high, medium, low"))?,

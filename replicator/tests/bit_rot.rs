@@ -135,7 +135,8 @@ async fn damaged_blocks_are_repaired_and_never_served() {
     write_all(&disk, 0).await;
     let pools = [0, 1].map(|node| Pool::find(&cluster.nodes[node].pool));
     let mut rng = Rng(1);
-    let (mut damaged, mut repaired) = (0, 0);
+    let mut damaged = 0;
+    let mut repaired = 0;
     for round in 1..=ROUNDS {
         write_all(&disk, round).await;
         if round % 2 == 0 {

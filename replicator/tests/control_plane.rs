@@ -390,7 +390,8 @@ async fn constraints_govern_creation_and_later_changes() {
     let cluster = Cluster::start().await;
     let client = cluster.client(1);
     let member = |name| {
-        let (group, priority_io) = ("db".into(), "low".into());
+        let group = "db".into();
+        let priority_io = "low".into();
         client.create_volume(CreateVolumeRequest { repl: 1, group, priority_io, ..request(name) })
     };
     let members = tokio::try_join!(member("a"), member("b"), member("c")).unwrap();

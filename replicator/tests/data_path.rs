@@ -33,7 +33,8 @@ async fn writes_reach_both_replicas_and_reads_come_back() {
         cluster.handle(1).threads()[0].statistics().await,
     ]
     .map(Result::unwrap);
-    let (io, bytes) = (here.volumes[0].2, (1 << 20) + 4096);
+    let io = here.volumes[0].2;
+    let bytes = (1 << 20) + 4096;
     assert_eq!(
         (io.write.bytes, io.read.bytes, io.in_flight),
         (bytes, bytes, 0),
@@ -124,7 +125,8 @@ async fn seal_fences_the_previous_engine() {
     let mut cluster = DataNodes::new(2).await;
     let client = cluster.attach(0, 1).await;
     client.write(0, 1, 4096).await.unwrap();
-    let (node, volume) = (&cluster.nodes[1], cluster.volume);
+    let node = &cluster.nodes[1];
+    let volume = cluster.volume;
     let hello = |epoch: u64| Hello {
         cluster: cluster.cluster,
         to: node.id,
@@ -154,7 +156,8 @@ async fn seal_fences_the_previous_engine() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_for_another_node_is_refused() {
     let cluster = DataNodes::new(2).await;
-    let (zero, one) = (&cluster.nodes[0], &cluster.nodes[1]);
+    let zero = &cluster.nodes[0];
+    let one = &cluster.nodes[1];
     let hello = Hello {
         cluster: cluster.cluster,
         to: zero.id,

@@ -32,7 +32,8 @@ async fn create(client: &Client, name: &str, index: usize, source: Option<Source
 
 /// One volume attached to each of the three nodes, and a fourth that is detached.
 async fn volumes(cluster: &Cluster) -> (Vec<String>, Vec<nbd::Client>) {
-    let (mut ids, mut disks) = (Vec::new(), Vec::new());
+    let mut ids = Vec::new();
+    let mut disks = Vec::new();
     for index in 0..4 {
         ids.push(create(&cluster.client(1), &format!("v{index}"), index, None).await);
         if index < 3 {
@@ -63,7 +64,8 @@ async fn numbers(client: &Client, ids: &[String], snapshots: &[Snapshot]) -> Vec
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn group_keeps_the_order_of_a_writer_that_alternates_between_nodes() {
     let cluster = Cluster::start().await;
-    let (client, (ids, disks)) = (cluster.client(1), volumes(&cluster).await);
+    let client = cluster.client(1);
+    let (ids, disks) = volumes(&cluster).await;
     let (progress, mut written) = watch::channel(0);
     let writer = tokio::spawn(async move {
         for (number, disk) in (0_u64..).zip(disks.iter().cycle()) {
@@ -138,7 +140,8 @@ async fn nothing_is_left(cluster: &Cluster, nodes: impl Iterator<Item = usize>) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn group_is_created_and_deleted_whole_or_not_at_all() {
     let mut cluster = Cluster::start().await;
-    let (client, (ids, disks)) = (cluster.client(1), volumes(&cluster).await);
+    let client = cluster.client(1);
+    let (ids, disks) = volumes(&cluster).await;
     let with = |other: &str| vec![ids[0].clone(), other.to_owned()];
     for (name, members, code) in [
         ("", ids.clone(), Code::InvalidArgument),

@@ -38,7 +38,8 @@ async fn no_replica_is_created_in_a_swapped_pool() {
     let right = pool.with_extension("right");
     std::fs::rename(&pool, &right).unwrap();
     std::fs::File::create(&pool).unwrap().set_len(256 << 20).unwrap();
-    let (id, other) = (cluster.id.parse().unwrap(), PoolId(Uuid::new_v4()));
+    let id = cluster.id.parse().unwrap();
+    let other = PoolId(Uuid::new_v4());
     data::init_pool(&pool, id, other, false).unwrap();
     let config = cluster.node(away).settings.clone().check().unwrap();
     let (_stop, stopped) = watch::channel(false);

@@ -68,7 +68,8 @@ fn nodes(snapshot: &Snapshot) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn snapshot_lifecycle() {
     let cluster = Cluster::start().await;
-    let (one, two) = (cluster.client(1), cluster.client(2));
+    let one = cluster.client(1);
+    let two = cluster.client(2);
     let mut empty = Vec::new();
     for node in 1..=3 {
         empty.push(free(&cluster.client(node)).await);
@@ -293,9 +294,11 @@ async fn snapshot_under_load_is_the_same_moment_on_every_replica() {
     let id = volume.volume_id.as_str();
     let other = volume.replicas.iter().map(|r| r.node).find(|node| *node != 1).unwrap();
     let disk = attach(&one, &volume).await;
-    let (stop, written) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let written = Arc::new(AtomicU64::new(0));
     let writer = tokio::spawn({
-        let (stop, written) = (Arc::clone(&stop), Arc::clone(&written));
+        let stop = Arc::clone(&stop);
+        let written = Arc::clone(&written);
         async move {
             while !stop.load(Ordering::Relaxed) {
                 let number = written.load(Ordering::Relaxed) + 1;

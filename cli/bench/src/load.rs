@@ -65,7 +65,8 @@ impl Disk {
     pub fn measure(&self, work: Workload, time: Duration) -> Result<(f64, f64)> {
         // A prime larger than any block count, so the walk visits every block.
         const STRIDE: u64 = 2_654_435_761;
-        let (places, begun) = (self.size / work.bytes, Instant::now());
+        let places = self.size / work.bytes;
+        let begun = Instant::now();
         let first = fastrand::u64(0..places);
         let next = |place: &u64| (begun.elapsed() < time).then_some((place + STRIDE) % places);
         let count = self.drive(work, std::iter::successors(Some(first), next))?;
@@ -74,13 +75,15 @@ impl Disk {
 
     fn drive(&self, work: Workload, mut places: impl Iterator<Item = u64>) -> Result<u64> {
         let mut ring = Ring::new(2 * work.depth).context("io_uring")?;
-        let (mut count, mut completions) = (0, Vec::new());
+        let mut count = 0;
+        let mut completions = Vec::new();
         let expected = |within: u32| {
             self.pattern.slice(within as usize..within as usize + work.bytes as usize)
         };
         loop {
             for place in places.by_ref().take(work.depth as usize - ring.in_flight()) {
-                let (fd, offset) = (Fd::clone(&self.fd), place * work.bytes);
+                let fd = Fd::clone(&self.fd);
+                let offset = place * work.bytes;
                 let owner = if work.kind == Kind::Commit { BEFORE_SYNC } else { 0 };
                 let token = Token { owner, op: (offset % MAX_IO) as u32 };
                 let op = if work.kind == Kind::Read || work.kind == Kind::Mixed && count % 10 < 7 {

@@ -192,7 +192,8 @@ impl Harness<'_> {
 /// The mean time, in seconds, that the pool's disk took for one operation of this kind.
 fn disk_seconds(kind: Kind, before: &IoStatistics, after: &IoStatistics) -> Option<f64> {
     let mean = |of: fn(&IoStatistics) -> Option<&OperationStatistics>| {
-        let (before, after) = (of(before)?, of(after)?);
+        let before = of(before)?;
+        let after = of(after)?;
         let count = after.count.checked_sub(before.count).filter(|count| *count > 0)?;
         Some((after.seconds - before.seconds) / count as f64)
     };

@@ -135,7 +135,8 @@ pub fn snapshot(snapshot: &Snapshot, volume: Option<&Volume>) -> [Value; 2] {
     // A class can name a filesystem for its raw block volumes too.
     let is_raw = snapshot.fs_type.is_empty()
         || volume.is_some_and(|volume| recorded(volume)["spec"]["volumeMode"] == "Block");
-    let (name, owner) = (format!("holdfast-{}", snapshot.snapshot_id), reference(&snapshot.claim));
+    let name = format!("holdfast-{}", snapshot.snapshot_id);
+    let owner = reference(&snapshot.claim);
     let content = json!({
         "driver": DRIVER,
         "deletionPolicy": "Retain",

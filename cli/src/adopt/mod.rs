@@ -108,7 +108,8 @@ async fn prepare(
     let only =
         arguments.volume.as_ref().map(|name| find(&seen.cluster.volumes, name)).transpose()?;
     snapshots.retain(|it| it.ready && !it.claim.is_empty() && only.is_none());
-    let (mut kubernetes, mut notes) = (Kubernetes::default(), Vec::new());
+    let mut kubernetes = Kubernetes::default();
+    let mut notes = Vec::new();
     if let Some(kubectl) = kubectl {
         let mut kinds =
             "namespaces,persistentvolumes,persistentvolumeclaims,storageclasses".to_owned();

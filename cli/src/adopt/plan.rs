@@ -138,7 +138,8 @@ impl Planner<'_> {
 
     fn volume(&self, volume: &Volume) -> Result<Vec<Step>, String> {
         let command = format!("holdfast adopt {} --apply", volume.volume_id);
-        let (wanted, existing) = (self.claim_of(volume), self.existing(volume));
+        let wanted = self.claim_of(volume);
+        let existing = self.existing(volume);
         if wanted.is_empty() {
             return Err(format!(
                 "it has no recorded claim; run `{command} --claim NAMESPACE/NAME`"
@@ -147,7 +148,8 @@ impl Planner<'_> {
         let name = existing.map_or_else(|| self.free_name(volume), full_name);
         let stranded = existing.is_some_and(|object| is_stranded(object, self.cluster));
         if let Some(object) = existing {
-            let (reserved, uid) = (reserved_for(object), &object["spec"]["claimRef"]["uid"]);
+            let reserved = reserved_for(object);
+            let uid = &object["spec"]["claimRef"]["uid"];
             let bound = self.kubernetes.find(CLAIM, &reserved).is_some_and(|claim| {
                 ["", &name].contains(&text(claim, "/spec/volumeName"))
                     && (uid.is_null() || *uid == claim["metadata"]["uid"])

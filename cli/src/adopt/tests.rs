@@ -57,7 +57,8 @@ fn summary(plan: &Plan) -> String {
 #[test]
 fn objects_have_the_recorded_settings_but_the_secret_and_options_of_the_class() {
     let objects = created();
-    let (volume, claim) = (&objects[0]["spec"], &objects[2]["spec"]);
+    let volume = &objects[0]["spec"];
+    let claim = &objects[2]["spec"];
     let csi = json!({
         "driver": "csi.holdfast.dev", "volumeHandle": "v", "fsType": "xfs",
         "nodeStageSecretRef": { "namespace": "shop", "name": "of-class" },

@@ -156,8 +156,8 @@ fn back_up(
 }
 
 fn report(created: &[Created], output: Output) -> Result<()> {
-    let (mut table, mut all) =
-        (Table::new(&["ID", "CLAIM OR NAME", "DATA", "READ", "UPLOADED"]), Vec::new());
+    let mut table = Table::new(&["ID", "CLAIM OR NAME", "DATA", "READ", "UPLOADED"]);
+    let mut all = Vec::new();
     for &Created { ref backup, read_bytes, uploaded_bytes, .. } in created {
         table.row([
             backup.id(),

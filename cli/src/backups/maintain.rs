@@ -93,8 +93,8 @@ pub fn check(arguments: &CheckArguments, output: Output) -> Result<()> {
     if problems.is_empty() && !output.json {
         return output.line("No damage was found.");
     }
-    let (mut table, mut all) =
-        (Table::new(&["DAMAGED OR MISSING", "BACKUP", "CLAIM OR NAME", "TIME"]), Vec::new());
+    let mut table = Table::new(&["DAMAGED OR MISSING", "BACKUP", "CLAIM OR NAME", "TIME"]);
+    let mut all = Vec::new();
     for Problem { object, backups } in &problems {
         all.push(
             json!({ "object": object, "backups": Vec::from_iter(backups.iter().map(to_json)) }),

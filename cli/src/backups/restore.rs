@@ -356,7 +356,9 @@ impl Restore<'_> {
             ),
         };
         let backup = to_continue(&volume, &self.all, chosen, is_exact)?;
-        let (name, id, time) = (wanted.name(), backup.id(), rfc3339(backup.manifest.unix_ms));
+        let name = wanted.name();
+        let id = backup.id();
+        let time = rfc3339(backup.manifest.unix_ms);
         let verb = if volume.restored_from.is_empty() { "restoring" } else { "continuing with" };
         let advice = if chosen.has_id(&id) {
             ""
@@ -374,7 +376,8 @@ impl Restore<'_> {
     }
 
     fn create(&self, wanted: &Manifest, nodes: &[Node]) -> Result<Volume> {
-        let (client, mut parameters) = (&self.client, wanted.parameters.clone());
+        let client = &self.client;
+        let mut parameters = wanted.parameters.clone();
         if !parameters.allowed.is_empty()
             && !nodes.iter().any(|node| parameters.allowed.iter().any(|it| it.contains(node)))
         {
@@ -417,11 +420,9 @@ impl Restore<'_> {
             ..ModifyVolumeRequest::default()
         }))?;
         if !wanted.claim.is_empty() && wanted.persistent_volume.is_object() {
-            let (volume_id, claim, binding) = (
-                volume.volume_id.clone(),
-                wanted.claim.clone(),
-                wanted.persistent_volume.to_string(),
-            );
+            let volume_id = volume.volume_id.clone();
+            let claim = wanted.claim.clone();
+            let binding = wanted.persistent_volume.to_string();
             wait(client.record_binding(RecordBindingRequest {
                 volume_id,
                 claim,

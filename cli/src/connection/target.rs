@@ -266,7 +266,8 @@ mod tests {
     use super::*;
 
     fn options(endpoint: &str, context: Option<&str>) -> TargetOptions {
-        let (endpoints, context) = (vec![endpoint.to_owned()], context.map(str::to_owned));
+        let endpoints = vec![endpoint.to_owned()];
+        let context = context.map(str::to_owned);
         TargetOptions { endpoints, context, ..TargetOptions::default() }
     }
 

@@ -183,7 +183,8 @@ pub fn logs(
 ) -> impl stream::Stream<Item = (Container, Result<String>)> {
     let fetch = move |container: Container| async move {
         let Container { namespace, pod, name, previous, .. } = &container;
-        let (tail, previous) = (format!("--tail={lines}"), format!("--previous={previous}"));
+        let tail = format!("--tail={lines}");
+        let previous = format!("--previous={previous}");
         let log = kubectl
             .query(&["logs", "-n", namespace, pod, "-c", name, &tail, &previous], timeout)
             .await;

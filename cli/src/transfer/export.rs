@@ -53,7 +53,8 @@ pub async fn run(client: &Client, arguments: ExportArguments, output: Output) ->
         json!({ "output": path.to_string_lossy(), "size_bytes": total, "dry_run": dry_run });
     let mut text = format!("would export {what}");
     if !dry_run {
-        let (mut writer, mut verifier) = (ImageWriter::create(file, total)?, Verifier::new(total));
+        let mut writer = ImageWriter::create(file, total)?;
+        let mut verifier = Verifier::new(total);
         let on_interrupt = "the image is incomplete; run the command again";
         let progress = Progress::begin(&format!("export {name}"), Unit::Bytes, on_interrupt);
         let mut unreadable = 0_u64;

@@ -72,7 +72,8 @@ impl ImageReader {
 
     /// The next offset and up to 1 MiB from there, padded to whole blocks; `None` at the end.
     pub fn read(&mut self) -> Result<Option<(u64, Vec<u8>)>> {
-        let (mut offset, len) = (self.reached, self.len);
+        let mut offset = self.reached;
+        let len = self.len;
         if self.seekable {
             offset = match seek(&self.file, SeekFrom::Data(offset)) {
                 Ok(data) => (data - data % MAX_IO).clamp(offset, len),

@@ -374,7 +374,8 @@ impl Cluster<'_> {
             let number = |field: &str| daemons["status"][field].as_u64();
             let observed =
                 number("observedGeneration") == daemons["metadata"]["generation"].as_u64();
-            let (expected, ready) = (number("desiredNumberScheduled"), number("numberReady"));
+            let expected = number("desiredNumberScheduled");
+            let ready = number("numberReady");
             let skipped = if self.skip_unready { unready } else { 0 };
             if observed
                 && let (Some(expected), Some(ready)) = (expected, ready)

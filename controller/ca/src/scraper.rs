@@ -26,7 +26,8 @@ pub fn renewed(
     {
         return Ok(None);
     }
-    let (pem, begin) = (ca.issue(cluster, Subject::Scraper)?, "-----BEGIN");
+    let pem = ca.issue(cluster, Subject::Scraper)?;
+    let begin = "-----BEGIN";
     let parts = pem.split(begin).skip(1).map(|part| ByteString(format!("{begin}{part}").into()));
     Ok(Some(KEYS.into_iter().map(String::from).zip(parts).collect()))
 }
@@ -38,7 +39,8 @@ mod tests {
 
     #[test]
     fn certificate_is_kept_until_it_is_due_or_the_ca_changes() {
-        let (cluster, now) = (ClusterId::default(), SystemTime::now());
+        let cluster = ClusterId::default();
+        let now = SystemTime::now();
         let [ours, next] = [(); 2].map(|()| CertificateAuthority::new(cluster).unwrap());
         let data = renewed(&Data::new(), &ours, cluster, now).unwrap().unwrap();
         let replaced = [(&ours, now), (&ours, now + credentials::LIFETIME / 2), (&next, now)]

@@ -238,7 +238,8 @@ impl Failover {
                 },
             };
             self.peers.insert(node.control_address.clone(), peer.clone());
-            let (name, id) = (node.name.clone(), node.node);
+            let name = node.name.clone();
+            let id = node.node;
             let peer =
                 peer.with_deadline(if suspect { NODE_TIMEOUT } else { HEALTHY_NODE_TIMEOUT });
             asked.push(async move { (name, id, peer.get_node().await) });
@@ -261,7 +262,8 @@ impl Failover {
     fn relay_notice(&self, node: String, notice: Notice, claims: &Claims) {
         let claim = claims.values().find(|claim| claim.is_of(&notice.volume_id)).cloned();
         let about_node = notice.volume_id.is_empty().then(|| self.subject(&node));
-        let (kubernetes, here) = (self.kubernetes.clone(), self.here.clone());
+        let kubernetes = self.kubernetes.clone();
+        let here = self.here.clone();
         tokio::spawn(async move {
             let mut subjects: Vec<_> = about_node.into_iter().collect();
             if let Some(claim) = claim {
@@ -278,7 +280,8 @@ impl Failover {
                 .and_then(|ms| Timestamp::from_millisecond(ms).ok());
             let at = at.unwrap_or_else(Timestamp::now);
             for subject in subjects {
-                let (reason, text) = (notice.reason.clone().into(), notice.message.clone());
+                let reason = notice.reason.clone().into();
+                let text = notice.message.clone();
                 let note = EventSpec { subject, reason, text, warning: notice.warning };
                 if let Err(error) = kubernetes.emit(&note, &here, at).await {
                     tracing::warn!(error = chain(&error), "cannot create an Event");
@@ -290,9 +293,14 @@ impl Failover {
     /// Executes the actions, and returns one of the errors if any failed. The next round decides
     /// again, which retries them.
     async fn act(&self, actions: Vec<Action>) -> Option<String> {
-        let (mut taints, mut moves, mut untaints) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut notes, mut removals, mut reclaims) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut fences, mut evictions) = (Vec::new(), Vec::new());
+        let mut taints = Vec::new();
+        let mut moves = Vec::new();
+        let mut untaints = Vec::new();
+        let mut notes = Vec::new();
+        let mut removals = Vec::new();
+        let mut reclaims = Vec::new();
+        let mut fences = Vec::new();
+        let mut evictions = Vec::new();
         for action in actions {
             match action {
                 Action::Taint { node } => taints.push(node),
@@ -476,7 +484,8 @@ impl Failover {
         if notes.is_empty() {
             return;
         }
-        let (kubernetes, here) = (self.kubernetes.clone(), self.here.clone());
+        let kubernetes = self.kubernetes.clone();
+        let here = self.here.clone();
         tokio::spawn(async move {
             let now = Timestamp::now();
             let emitted = notes.iter().map(async |note| kubernetes.emit(note, &here, now).await);
@@ -505,7 +514,9 @@ impl Move {
             },
         };
         for volume in &self.volumes {
-            let (claim, id, epoch) = (&volume.claim.0, &volume.volume, volume.epoch);
+            let claim = &volume.claim.0;
+            let id = &volume.volume;
+            let epoch = volume.epoch;
             text += &format!("; volume {id} of claim {claim} at epoch {epoch}");
             if let Some(span) = volume.fenced_for {
                 text += &format!(" fenced, seen {}", ago(span));

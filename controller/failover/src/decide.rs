@@ -380,7 +380,8 @@ impl Round<'_> {
         let down_for = self.memory.down_since.get(node).map(|at| self.now.saturating_sub(*at));
         let nodes = &self.observed.cluster.nodes;
         let node_id = nodes.iter().find(|known| known.name == node).map_or(0, |known| known.node);
-        let (pod, node) = (pod.id.clone(), node.to_owned());
+        let pod = pod.id.clone();
+        let node = node.to_owned();
         Some(Ok(Move { pod, node, node_id, down_for, volumes, holds }))
     }
 
@@ -496,7 +497,8 @@ impl Round<'_> {
         let dead = observed.dead.get(name).map(Vec::as_slice).unwrap_or_default();
         let Some(dead) = dead.iter().find(|dead| dead.pod_uid == pod.id.uid) else { return };
         let grace = if matches!(why, Blocked::Never(_)) { Duration::ZERO } else { EVENT_DELAY };
-        let (volume, reason) = (&dead.volume_id, &dead.reason);
+        let volume = &dead.volume_id;
+        let reason = &dead.reason;
         let backing = Backing::Holdfast(volume.clone());
         let of = |claim: &&String| {
             let key = (pod.id.namespace.clone(), (*claim).clone());
@@ -515,7 +517,8 @@ impl Round<'_> {
 pub fn decide(observed: &Observed, memory: &mut Memory, now: Duration) -> Vec<Action> {
     memory.learn(observed, now);
     let delay = if observed.is_on_leader_node() { Duration::ZERO } else { STANDBY_DELAY };
-    let (pending, actions) = (BTreeSet::new(), Vec::new());
+    let pending = BTreeSet::new();
+    let actions = Vec::new();
     let mut round = Round { observed, memory, now, delay, pending, actions };
     let mut stranded = BTreeSet::new();
     for name in observed.down_nodes() {

@@ -67,7 +67,8 @@ async fn publish(
     claim: &ClaimView,
     volume: &Volume,
 ) -> Result<(), CallError> {
-    let (now, labels) = (Timestamp::now(), labels(volume));
+    let now = Timestamp::now();
+    let labels = labels(volume);
     // The claim comes first, because the update is retried only while the labels are out of date.
     kubernetes.set_health(claim, &status(volume, now)).await?;
     if kubernetes.set_health_labels(&claim.volume, &labels).await?

@@ -28,7 +28,8 @@ impl Mirror {
         if !cluster.partial {
             self.volumes = Volumes::default();
         }
-        let (mut changed, mut impaired) = (take(&mut cluster.removed_volumes), Vec::new());
+        let mut changed = take(&mut cluster.removed_volumes);
+        let mut impaired = Vec::new();
         for id in &changed {
             self.volumes.remove_mut(id);
         }

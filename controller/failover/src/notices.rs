@@ -22,8 +22,9 @@ mod tests {
     #[test]
     fn each_notice_is_relayed_once_per_node() {
         let notice = |unix_ms| Notice { reason: "Test".into(), unix_ms, ..Notice::default() };
-        let (mut relay, first, both) =
-            (Relay::default(), [notice(1)], [notice(1), notice(700_000)]);
+        let mut relay = Relay::default();
+        let first = [notice(1)];
+        let both = [notice(1), notice(700_000)];
         assert_eq!(relay.unseen("n1", &first), first);
         assert_eq!(relay.unseen("n1", &first), []);
         assert_eq!(relay.unseen("n2", &first), first);

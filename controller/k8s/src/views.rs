@@ -408,8 +408,8 @@ mod tests {
     fn only_the_template_restricts_a_replacement() {
         let moves = |metadata, spec| pod(&metadata, spec).allowed.contains("n2", &BTreeMap::new());
         let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": only_n1() });
-        let (affinity, bound) =
-            (json!({ "affinity": { "nodeAffinity": required } }), json!({ "nodeName": "n1" }));
+        let affinity = json!({ "affinity": { "nodeAffinity": required } });
+        let bound = json!({ "nodeName": "n1" });
         assert!(!moves(json!({}), &affinity));
         assert!(moves(json!({ "annotations": { crate::affinity::PINNED_NODE: "n1" } }), &affinity));
         assert!(moves(json!({}), &bound));

@@ -126,7 +126,8 @@ pub async fn serve<Handshake, Stream, Peer>(
         // This fails only on a socket that is already broken, which the handshake then reports.
         let _ = stream.set_nodelay(true);
         let handshake = timeout(limits.handshake_timeout, handshake(stream));
-        let (permits, router) = (Arc::clone(&permits), router.clone());
+        let permits = Arc::clone(&permits);
+        let router = router.clone();
         let task = tokio::spawn(async move {
             let (stream, peer) = match handshake.await.unwrap_or_else(|late| Err(late.into())) {
                 Ok(established) => established,

@@ -33,7 +33,8 @@ pub fn write(text: &mut Text, of: &str, rows: &[(Labels, Counted<'_>)]) {
     text.each(&format!("{of}_requests_total"), help, &all, |(counts, _)| counts.count);
     let help = "Requests that failed.";
     text.each(&format!("{of}_errors_total"), help, &all, |(counts, _)| counts.errors);
-    let (help, sized) = ("Bytes of the requests that succeeded.", operations_but(Some("flush")));
+    let help = "Bytes of the requests that succeeded.";
+    let sized = operations_but(Some("flush"));
     text.each(&format!("{of}_io_bytes_total"), help, &sized, |(counts, _)| counts.bytes);
 
     let name = format!("{of}_request_duration_seconds");

@@ -26,11 +26,12 @@ pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics
 }
 
 fn pools(text: &mut Text, answers: &Answers<'_>) {
-    let (mut pools, mut disks) = (Vec::new(), Vec::new());
+    let mut pools = Vec::new();
+    let mut disks = Vec::new();
     for (labels, node) in answers {
         for pool in &node.pools {
-            let (labels, bounds) =
-                (labels.and("pool", &pool.path), node.latency_bounds_seconds.as_slice());
+            let labels = labels.and("pool", &pool.path);
+            let bounds = node.latency_bounds_seconds.as_slice();
             disks.extend(pool.io.as_ref().map(|io| (labels.clone(), (io, bounds))));
             pools.push((labels, pool));
         }
@@ -102,9 +103,10 @@ fn certificates(text: &mut Text, answers: &Answers<'_>) {
             all.extend(validity.map(|validity| (labels.and("certificate", whose), validity)));
         }
     }
-    let (name, help) =
-        ("certificate_not_before_timestamp_seconds", "When the certificate becomes valid.");
+    let name = "certificate_not_before_timestamp_seconds";
+    let help = "When the certificate becomes valid.";
     text.each(name, help, &all, |validity| validity.not_before_unix_seconds);
-    let (name, help) = ("certificate_not_after_timestamp_seconds", "When the certificate expires.");
+    let name = "certificate_not_after_timestamp_seconds";
+    let help = "When the certificate expires.";
     text.each(name, help, &all, |validity| validity.not_after_unix_seconds);
 }

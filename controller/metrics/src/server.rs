@@ -46,7 +46,8 @@ pub async fn serve(socket: TcpListener, access: Access, client: Client) {
     let failovers = watch::Sender::default();
     let (refuse, refused) = mpsc::channel(1);
     let handshake = move |stream| {
-        let (access, refuse) = (access.clone(), refuse.clone());
+        let access = access.clone();
+        let refuse = refuse.clone();
         async move {
             let (stream, denied) = access.handshake(stream).await?;
             if let Some(subject) = denied {

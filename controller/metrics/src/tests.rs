@@ -125,7 +125,8 @@ fn each_failover_step_is_exported() {
     for (epoch, step, ms) in
         [(2, "node_down", 1000), (2, "sealed", 1250), (4, "node_down", 9000), (4, "sealed", 9500)]
     {
-        let (kind, message) = (EventKind::Failover.into(), ms.to_string());
+        let kind = EventKind::Failover.into();
+        let message = ms.to_string();
         let step = FailoverStep::from_name(step).expect("a valid step").into();
         learn(&mut all, &Event { kind, step, message, epoch, ..Event::default() });
     }

@@ -104,7 +104,7 @@ pub fn write_counted(
     let help =
         "Bytes that were unreadable or corrupt on one replica and were rewritten from another.";
     text.each("volume_repaired_bytes_total", help, &engines, |e| e.repaired_blocks as f64 * BLOCK);
-    let (name, help) =
-        ("volume_differing_bytes_total", "Bytes in which in-sync replicas differed.");
+    let name = "volume_differing_bytes_total";
+    let help = "Bytes in which in-sync replicas differed.";
     text.each(name, help, &engines, |e| e.differing_blocks as f64 * COMPARED_BLOCK);
 }

@@ -82,7 +82,8 @@ impl Login {
     pub fn by_kubernetes(config: Config) -> Result<Self, StartError> {
         let client = Client::try_from(config.clone());
         let client = client.map_err(|error| StartError::Kubernetes(error.into()))?;
-        let (viewers, turns) = (Mutex::default(), Semaphore::new(MAX_CONCURRENT_REVIEWS));
+        let viewers = Mutex::default();
+        let turns = Semaphore::new(MAX_CONCURRENT_REVIEWS);
         Ok(Self(Method::Kubernetes(Box::new(Reviewer { config, client, viewers, turns }))))
     }
 

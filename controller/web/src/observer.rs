@@ -133,7 +133,9 @@ impl Observer {
             before
         });
         let overview = view::overview(&seen, &verdict);
-        let (nodes, leader, ended) = (seen.cluster.nodes, seen.cluster.leader, Instant::now());
+        let nodes = seen.cluster.nodes;
+        let leader = seen.cluster.leader;
+        let ended = Instant::now();
         let observed = Arc::new(Observed { begun, ended, overview, inventory, nodes, leader });
         self.last.send_replace(Some(Arc::clone(&observed)));
         observed

@@ -149,7 +149,8 @@ mod tests {
 
     /// The node affinity that a pod ends up with, and its annotations.
     fn patched(pod: Value, advice: &Advice) -> (Value, Value) {
-        let (mut affinity, mut annotations) = (Value::Null, pod["metadata"]["annotations"].clone());
+        let mut affinity = Value::Null;
+        let mut annotations = pod["metadata"]["annotations"].clone();
         for step in patch(&pod, advice) {
             let value = step["value"].clone();
             match step["path"].as_str() {

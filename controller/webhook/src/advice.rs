@@ -135,7 +135,8 @@ pub(crate) mod tests {
             |name: &str| Node { name: name.into(), state: NodeState::Up.into(), ..Node::default() };
         let claim = |name: &str| {
             let backing = Backing::Holdfast(name.into());
-            let (namespace, uid) = ("db".into(), String::new());
+            let namespace = "db".into();
+            let uid = String::new();
             let view = ClaimView {
                 namespace,
                 name: name.into(),
@@ -246,7 +247,8 @@ pub(crate) mod tests {
             ),
         ];
         for (name, change, expected) in rows {
-            let (mut view, mut new) = (view(), pod("new", "", &["data"]));
+            let mut view = view();
+            let mut new = pod("new", "", &["data"]);
             let mut others = vec![pod("old", "n1", &["data"])];
             change(&mut view, &mut new, &mut others);
             let advice = advise(&new, &PodSpec::default(), &others, &view);

@@ -54,7 +54,8 @@ mod tests {
         let taint =
             |effect: &str| json!({ "taints": [{ "key": "a", "value": "b", "effect": effect }] });
         let tolerates = |toleration: Value| json!({ "tolerations": [toleration] });
-        let (any, cordoned) = (json!({}), json!({ "unschedulable": true }));
+        let any = json!({});
+        let cordoned = json!({ "unschedulable": true });
         let rows = [
             (any.clone(), any.clone(), true),
             (any.clone(), cordoned.clone(), false),

@@ -200,7 +200,8 @@ mod tests {
                 "metadata": { "namespace": "db", "name": "new", "ownerReferences": [owner] },
                 "spec": { "nodeName": "n2", "containers": [], "volumes": [claim] },
             });
-            let (mut old, mut view) = (pod("old", "n1", &["data"]), view());
+            let mut old = pod("old", "n1", &["data"]);
+            let mut view = view();
             change(&mut new, &mut old, &mut view);
             let waits = Waits::of(serde_json::from_value(new).unwrap());
             let stuck = waits.is_some_and(|(waits, new)| waits.is_stuck(&new, &[old], &view));

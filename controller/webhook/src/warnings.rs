@@ -55,8 +55,8 @@ impl Placement {
             return false;
         }
         let Some(text) = warning(pod, view) else { return true };
-        let (subject, reason) =
-            (EventTarget::Pod(pod.id.clone()), ErrorCode::FailoverMisconfigured.name().into());
+        let subject = EventTarget::Pod(pod.id.clone());
+        let reason = ErrorCode::FailoverMisconfigured.name().into();
         let emitted = self.emit(EventSpec { subject, reason, text, warning: true }).await;
         emitted.inspect_err(|error| tracing::warn!(%error, "cannot create an Event")).is_ok()
     }

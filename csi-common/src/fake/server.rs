@@ -337,7 +337,8 @@ impl Control for FakeControl {
         }
         let volume = state.volumes.get_mut(&id).ok_or_else(|| no_volume(&id))?;
         volume.epoch += 1;
-        let (epoch, size_bytes) = (volume.epoch, volume.size_bytes);
+        let epoch = volume.epoch;
+        let size_bytes = volume.size_bytes;
         let device = LoopDevice::attach(&file, size_bytes)?;
         let attachment = Attachment {
             volume_id: id.clone(),

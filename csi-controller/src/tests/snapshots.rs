@@ -6,7 +6,8 @@ use proto::csi::volume_content_source::{SnapshotSource, Type, VolumeSource};
 
 impl Fixture {
     async fn snapshot(&self, name: &str, volume: &str) -> Result<Snapshot, Status> {
-        let (name, source_volume_id) = (name.to_owned(), volume.to_owned());
+        let name = name.to_owned();
+        let source_volume_id = volume.to_owned();
         let request = CreateSnapshotRequest { name, source_volume_id, ..Default::default() };
         let answer = self.service.create_snapshot(Request::new(request)).await?;
         Ok(answer.into_inner().snapshot.unwrap())
@@ -156,7 +157,8 @@ async fn snapshots_are_listed_with_paging_and_filters() {
     };
     for (of, expected) in [("", &all), (volume.as_str(), &of_volume)] {
         for size in [0, 1, 3, 4, 7, 100] {
-            let (mut seen, mut token) = (Vec::new(), String::new());
+            let mut seen = Vec::new();
+            let mut token = String::new();
             loop {
                 let (found, next) = page(size, &token, of, "").await.unwrap();
                 assert!(size == 0 || found.len() <= size as usize);
@@ -170,7 +172,8 @@ async fn snapshots_are_listed_with_paging_and_filters() {
         }
     }
     // Token, volume, snapshot: how many are found.
-    let (first, second) = (all[0].as_str(), all[1].as_str());
+    let first = all[0].as_str();
+    let second = all[1].as_str();
     let filters = [
         ("", "", second, 1),
         ("", &other, second, 1),

@@ -41,7 +41,8 @@ impl Fixture {
 async fn a_pod_whose_device_died_is_found() {
     for capability in [mount("ext4"), block()] {
         let Some(node) = Fixture::new().await else { return };
-        let (volume, other) = (node.volume(32), node.volume(32));
+        let volume = node.volume(32);
+        let other = node.volume(32);
         let target = node.pod("u1", &volume, capability.clone()).await;
         node.pod("u2", &other, capability.clone()).await;
         assert_eq!(node.dead_mounts().await, "");

@@ -83,7 +83,8 @@ impl Fixture {
         let image = directory.path().join("image");
         std::fs::create_dir(&outer).unwrap();
         std::fs::File::create(&image).unwrap().set_len(200 * MIB).unwrap();
-        let (image, point) = (image.to_string_lossy(), outer.to_string_lossy());
+        let image = image.to_string_lossy();
+        let point = outer.to_string_lossy();
         run("mkfs.ext4", &["-q", &image]);
         // mount(8) makes the loop device vanish with the mount.
         run("mount", &["-o", "loop", &image, &point]);

@@ -37,11 +37,13 @@ async fn agree(fs_type: FsType, mib: u64, all: &str) {
     node.stage(&volume, mount(fs_type.name())).await.unwrap();
     node.unstage(&volume).await.unwrap();
     node.stage(&volume, super::fixture::block()).await.unwrap();
-    let (device, point) = (node.device(&volume), node.path("point"));
+    let device = node.device(&volume);
+    let point = node.path("point");
     fs::create_dir(&point).unwrap();
     for given in all.split_whitespace() {
         let options = Options::parse(&[given.to_owned()]).unwrap();
-        let (flags, data) = (options.flags, Some(options.data.as_str()));
+        let flags = options.flags;
+        let data = Some(options.data.as_str());
         let mounted = nix::mount::mount(Some(&device), &point, Some(fs_type.name()), flags, data);
         if mounted.is_ok() {
             umount2(&point, MntFlags::empty()).unwrap();

@@ -98,7 +98,8 @@ async fn stale_device_node_is_removed_and_current_one_kept() {
     let volume = node.volume(16);
     node.kubelet("volumeDevices/pv/data", DRIVER, &volume);
     fs::create_dir_all(node.path("volumeDevices/publish/pv")).unwrap();
-    let (old, new) = ("volumeDevices/publish/pv/old", "volumeDevices/publish/pv/new");
+    let old = "volumeDevices/publish/pv/old";
+    let new = "volumeDevices/publish/pv/new";
     node.stage(&volume, block()).await.unwrap();
     node.publish(&volume, old, block(), false).await.unwrap();
     node.remove_stale_devices().await;

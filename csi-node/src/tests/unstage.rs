@@ -128,7 +128,8 @@ async fn unstage_removes_mounts_in_other_namespaces() {
         node.publish(&volume, "pod", mount(fs_type), false).await.unwrap();
         fs::create_dir(node.path("pod/data")).unwrap();
         fs::create_dir(node.path("subpath")).unwrap();
-        let (data, subpath) = (text(&node.path("pod/data")), text(&node.path("subpath")));
+        let data = text(&node.path("pod/data"));
+        let subpath = text(&node.path("subpath"));
         run("mount", &["--bind", &data, &subpath]);
         let _apart = OtherNamespace::new();
         take_down(&node, &volume).await;

@@ -98,7 +98,8 @@ async fn run(arguments: Arguments) -> Result<()> {
         .with_context(|| arguments.directory.display().to_string())?;
 
     let object = Object::new(kubernetes, &arguments.namespace);
-    let (directory, name) = (&arguments.directory, &arguments.node_name);
+    let directory = &arguments.directory;
+    let name = &arguments.node_name;
     let mut node = Candidate {
         name: name.clone(),
         address: arguments.address.to_string(),
@@ -308,7 +309,8 @@ impl Preparation<'_> {
     /// Returns the pools for the replicator's configuration. An unusable disk is included, so that the
     /// replicator reports it, and is an error only if the node is left without any pool.
     fn run(&self, contents: &mut [Contents]) -> Result<Vec<PoolEntry>> {
-        let (mut pools, mut errors) = (Vec::new(), Vec::new());
+        let mut pools = Vec::new();
+        let mut errors = Vec::new();
         for ((place, traits), contents) in self.places.iter().zip(contents) {
             let path = self.prepare(place, contents).unwrap_or_else(|error| {
                 tracing::warn!("{} is not usable: {error:#}", place.path().display());
@@ -335,7 +337,8 @@ impl Preparation<'_> {
     /// Returns the path of one pool. `None` means that the node must run without it for now.
     fn prepare(&self, place: &Place, contents: &mut Contents) -> Result<Option<PathBuf>> {
         let Self { arguments, registry, node, .. } = *self;
-        let (entry, is_addition) = (&registry.nodes[&node.name], self.is_addition(place));
+        let entry = &registry.nodes[&node.name];
+        let is_addition = self.is_addition(place);
         if is_addition {
             *contents = read_pool(arguments, place);
             // An unused pool would make a member that has lost its Raft log look new (R32).

@@ -28,7 +28,8 @@ impl FileSize {
     /// The file does not fit, its filesystem cannot allocate space in advance, or an I/O error.
     pub fn create(self, path: &Path) -> Result<()> {
         let directory = path.parent().unwrap_or(Path::new("/"));
-        let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let mode = Mode::RUSR | Mode::WUSR;
         let temporary = path.with_added_extension("new");
         let create = || -> Result<()> {
             let file = File::from(match open(directory, flags | OFlags::TMPFILE, mode) {
@@ -131,7 +132,8 @@ mod tests {
     #[test]
     fn a_file_is_allocated_or_refused_without_a_trace() {
         let directory = tempfile::tempdir().unwrap();
-        let (path, bytes) = (directory.path().join("pool"), 64 << 20);
+        let path = directory.path().join("pool");
+        let bytes = 64 << 20;
         let holes = || unallocated(&path.metadata().unwrap());
         let total = Filesystem::of(directory.path()).unwrap().total;
         let error = FileSize { bytes: total, sparse: false }.create(&path).unwrap_err().to_string();

@@ -24,7 +24,8 @@ struct Pod(Child);
 
 impl Node {
     fn new() -> Self {
-        let (directory, role) = (tempfile::tempdir().unwrap(), uuid::Uuid::new_v4().to_string());
+        let directory = tempfile::tempdir().unwrap();
+        let role = uuid::Uuid::new_v4().to_string();
         Self { directory, role, expected: String::new() }
     }
 

@@ -114,7 +114,8 @@ fn each_problem_gets_its_root_cause_and_remedy() {
 fn full_raft_disk_is_not_mistaken_for_a_full_pool() {
     let error = "write /var/lib/holdfast/raft/log: No space left on device (os error 28)";
     let message = ErrorCode::RaftLogOutOfSpace.tag(error);
-    let (mut seen, mut kubernetes) = (healthy(), shop());
+    let mut seen = healthy();
+    let mut kubernetes = shop();
     take_down(&mut seen, 2);
     let log = format!("{message}\n{error}");
     kubernetes.log_tails.push(LogTail { node: "n2".into(), container: "replicator".into(), log });
@@ -127,7 +128,8 @@ fn full_raft_disk_is_not_mistaken_for_a_full_pool() {
 
 #[test]
 fn event_reason_counts_as_a_code() {
-    let (mut seen, mut kubernetes) = (healthy(), shop());
+    let mut seen = healthy();
+    let mut kubernetes = shop();
     take_down(&mut seen, 1);
     let mut event = warning("pg-0", 2, "any wording");
     event["reason"] = ErrorCode::FailoverBlocked.name().into();
@@ -154,15 +156,16 @@ fn ambiguous_and_unknown_names_are_errors() {
 
 #[test]
 fn missing_replacement_is_traced_to_the_operator() {
-    let (mut seen, mut kubernetes) = (healthy(), shop());
+    let mut seen = healthy();
+    let mut kubernetes = shop();
     take_down(&mut seen, 1);
     seen.cluster.volumes[0].fenced_node_name = "n1".into();
     let facts = |kubernetes: &Kubernetes| {
         why(&seen, kubernetes, "data-pg-0").unwrap().finding.unwrap().facts
     };
     assert!(!facts(&kubernetes).contains("no new pod"));
-    let (mut data, mut operator) =
-        (claim("data-pg-0", "two", "pvc-1"), pod("op", "n1", "Running", "none"));
+    let mut data = claim("data-pg-0", "two", "pvc-1");
+    let mut operator = pod("op", "n1", "Running", "none");
     data["metadata"]["labels"]["app.kubernetes.io/managed-by"] = "x".into();
     operator["metadata"]["labels"]["app.kubernetes.io/name"] = "x".into();
     kubernetes.objects.retain(|object| object["kind"] != "Pod" && object["kind"] != CLAIM);
@@ -174,7 +177,8 @@ fn missing_replacement_is_traced_to_the_operator() {
 
 #[test]
 fn manifests_for_portworx_are_understood() {
-    let (mut pod, mut claim) = (pod("px", "", "Pending", "data-pg-0"), claim("old", "", ""));
+    let mut pod = pod("px", "", "Pending", "data-pg-0");
+    let mut claim = claim("old", "", "");
     pod["spec"]["nodeName"].take();
     pod["spec"]["schedulerName"] = json!("stork");
     claim["metadata"]["annotations"][crate::kubernetes::CLASS_ANNOTATION] = json!("two");

@@ -194,8 +194,8 @@ pub(crate) async fn check_cut_node(
             report.last_commit_on_cut_node, report.last_read_on_cut_node
         ),
     );
-    let (commit, read) =
-        (report.first_commit_error_on_cut_node, report.first_read_error_on_cut_node);
+    let commit = report.first_commit_error_on_cut_node;
+    let read = report.first_read_error_on_cut_node;
     progress.check(
         commit > 0.0 && read > 0.0,
         &format!(

@@ -37,7 +37,8 @@ impl Demo {
         watcher: &mut Watcher,
         progress: &Progress,
     ) -> Result<Moved> {
-        let (first, second) = (self.first, self.second);
+        let first = self.first;
+        let second = self.second;
         let print = |what: &str, at: Instant| {
             progress.detail(&format!("{what} {:.2} s after the cut", seconds_between(cut, at)));
         };
@@ -90,10 +91,12 @@ impl Demo {
     ) -> Result<Healed> {
         let at = clock::now();
         self.lab.heal(self.first)?;
-        let (client, volume) = (self.lab.client(self.second)?, self.volume.volume_id.clone());
+        let client = self.lab.client(self.second)?;
+        let volume = self.volume.volume_id.clone();
         // This needs its own task, because killing the stale pod blocks.
         let watching = tokio::spawn({
-            let (client, volume) = (client.clone(), volume.clone());
+            let client = client.clone();
+            let volume = volume.clone();
             async move { wait_for_sync(&client, &volume, at).await }
         });
         check_cut_node(&self.witnesses, timeline, report, progress).await?;
@@ -117,9 +120,11 @@ impl Demo {
 /// reports the volume as degraded. `at` is when the node was reconnected.
 pub(crate) async fn wait_for_sync(client: &Client, volume: &str, at: Instant) -> Result<Healed> {
     let client = client.clone().with_deadline(STEP_TIMEOUT);
-    let (end, mut resyncing) = (time::Instant::now() + STEP_TIMEOUT, None);
+    let end = time::Instant::now() + STEP_TIMEOUT;
+    let mut resyncing = None;
     loop {
-        let (replicas, now) = (client.get_attachment(volume).await?.replicas, clock::now());
+        let replicas = client.get_attachment(volume).await?.replicas;
+        let now = clock::now();
         if replicas.iter().all(|replica| replica.role() != ReplicaRole::OutOfSync) {
             let resyncing = *resyncing.get_or_insert(now);
             if replicas.iter().filter(|replica| replica.role() == ReplicaRole::Member).count() == 2

@@ -116,7 +116,8 @@ impl Chart {
             let _ = write!(line, "{:.1},{:.1} ", x.of(*at), y.of(*rate));
         }
         if let (Some((first, _)), Some((last, _))) = (self.rate.first(), self.rate.last()) {
-            let (from, to) = (x.of(*first), x.of(*last));
+            let from = x.of(*first);
+            let to = x.of(*last);
             put(
                 svg,
                 &format!(
@@ -162,7 +163,8 @@ impl Chart {
         let mut before = 0.0;
         for (index, &Phase { milestone: name, component, at, .. }) in self.phases.iter().enumerate()
         {
-            let (from, to) = (x.of(before), x.of(at));
+            let from = x.of(before);
+            let to = x.of(at);
             let colour = colour(component);
             put(
                 svg,
@@ -176,7 +178,8 @@ impl Chart {
             );
             let label = format!("{} {at:.2} s", name.replace('_', " "));
             // The legend is a grid, because most phases are too narrow for a label.
-            let (row, column) = (index / LEGEND_COLUMNS, index % LEGEND_COLUMNS);
+            let row = index / LEGEND_COLUMNS;
+            let column = index % LEGEND_COLUMNS;
             let start = LEFT + column as f64 * (RIGHT - LEFT) / LEGEND_COLUMNS as f64;
             let base = PHASES_BOTTOM + 24.0 + row as f64 * 20.0;
             put(

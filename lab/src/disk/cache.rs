@@ -79,7 +79,8 @@ impl Cache {
             // Requests need not be aligned to blocks.
             let start = (block * BLOCK).max(offset);
             let end = ((block + 1) * BLOCK).min(offset + u64::from(len));
-            let (from, to) = ((start - offset) as usize, (end - offset) as usize);
+            let from = (start - offset) as usize;
+            let to = (end - offset) as usize;
             let inner = (start - block * BLOCK) as usize;
             buffer.as_mut_slice()[from..to].copy_from_slice(&content[inner..inner + to - from]);
         }
@@ -90,7 +91,8 @@ impl Cache {
         let mut at = 0;
         while at < data.len() {
             let position = offset + at as u64;
-            let (block, inner) = (position / BLOCK, (position % BLOCK) as usize);
+            let block = position / BLOCK;
+            let inner = (position % BLOCK) as usize;
             let len = (BLOCK_LEN - inner).min(data.len() - at);
             if !self.volatile.contains_key(&block) {
                 let mut content = vec![0; BLOCK_LEN].into_boxed_slice();
@@ -239,7 +241,8 @@ mod tests {
         write(&mut disk, 2, 1);
         let half = BLOCK / 2;
         disk.execute(BlockOp::Discard { offset: BLOCK + half, len: BLOCK }).unwrap();
-        let (first, second) = (read(&mut disk, 1), read(&mut disk, 2));
+        let first = read(&mut disk, 1);
+        let second = read(&mut disk, 2);
         assert_eq!((first[0], first[2048], second[0], second[2048]), (1, 0, 0, 1));
         for block in 10..15 {
             write(&mut disk, block, 9);

@@ -53,7 +53,8 @@ pub fn create(
         pool::create_filesystem(&layout.system_file(node), SYSTEM_BYTES)?;
         media.push(layout.system_file(node));
     }
-    let (mounts, control) = (layout.disk_dir(disk), layout.disk_socket(disk));
+    let mounts = layout.disk_dir(disk);
+    let control = layout.disk_socket(disk);
     let mut args: Vec<OsString> = vec!["serve-disk".into()];
     args.extend([&mounts, &control].into_iter().chain(&media).map(Into::into));
     let log = layout.log_dir(node).join(format!("disk{}.log", disk.suffix()));

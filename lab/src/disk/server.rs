@@ -57,7 +57,8 @@ fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
 /// If a backing file, a mount or the socket cannot be used.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let mut ring = Ring::new(RING_ENTRIES)?;
-    let (mut media, mut fronts) = (Vec::new(), Vec::new());
+    let mut media = Vec::new();
+    let mut fronts = Vec::new();
     for (index, path) in (0u32..).zip(&arguments.media) {
         let medium = OpenOptions::new().read(true).write(true).open(path)?;
         let size = medium.metadata()?.len();
@@ -72,7 +73,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
     let disk = Arc::new(Mutex::new(Disk::new(media)));
     serve_control(&arguments.control, Arc::clone(&disk), ring.waker())?;
-    let (mut completions, mut timeout, mut closed) = (Vec::new(), None, false);
+    let mut completions = Vec::new();
+    let mut timeout = None;
+    let mut closed = false;
     while !closed {
         ring.wait(timeout, &mut completions)?;
         let mut disk = lock(&disk);

@@ -18,7 +18,8 @@ pub(super) fn write(cluster: &Cluster) -> Result<()> {
     fs::create_dir_all(&dir)?;
     let at = |name: &str| dir.join(name).display().to_string();
     openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", &at("ca.key")])?;
-    let (key, certificate) = (at("ca.key"), at("ca.crt"));
+    let key = at("ca.key");
+    let certificate = at("ca.crt");
     openssl(&[
         "req",
         "-x509",
@@ -35,7 +36,8 @@ pub(super) fn write(cluster: &Cluster) -> Result<()> {
     openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", &at("accounts.key")])?;
     openssl(&["ec", "-in", &at("accounts.key"), "-pubout", "-out", &at("accounts.pub")])?;
 
-    let (hub, (_, service)) = (cluster.hub_ip(), cluster.services());
+    let hub = cluster.hub_ip();
+    let (_, service) = cluster.services();
     let names = format!(
         "IP:{hub},IP:{service},IP:127.0.0.1,DNS:kubernetes.default,DNS:kubernetes.default.svc"
     );

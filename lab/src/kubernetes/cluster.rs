@@ -29,7 +29,8 @@ pub(super) struct State {
 
 impl State {
     pub(super) fn save(&self, dir: &Path) -> Result<()> {
-        let (path, fresh) = (Self::path(dir), dir.join("kubernetes.new"));
+        let path = Self::path(dir);
+        let fresh = dir.join("kubernetes.new");
         fs::write(&fresh, serde_json::to_string_pretty(self)?)
             .and_then(|()| fs::rename(&fresh, &path))
             .with_context(|| format!("writing {}", path.display()))

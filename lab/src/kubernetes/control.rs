@@ -13,7 +13,8 @@ use std::time::{Duration, Instant};
 /// Starts all components and waits until the API server is ready.
 pub(super) fn start(cluster: &Cluster) -> Result<()> {
     let layout = &cluster.layout;
-    let (dir, hub) = (layout.dir.display().to_string(), cluster.hub_ip());
+    let dir = layout.dir.display().to_string();
+    let hub = cluster.hub_ip();
     let (services, _) = cluster.services();
     let pki = format!("{dir}/certificates");
     fs::create_dir_all(layout.dir.join("log"))?;

@@ -342,7 +342,8 @@ impl<'a> Demo<'a> {
             let args: Vec<OsString> = args.iter().map(OsString::from).collect();
             spawn(namespace, &self.program, &args, &self.dir.join(format!("{name}.log")))
         };
-        let (hub, node) = (self.cluster.layout.hub(), self.cluster.layout.namespace(pod.node));
+        let hub = self.cluster.layout.hub();
+        let node = self.cluster.layout.namespace(pod.node);
         let at = |name: &str| self.dir.join(name).display().to_string();
         let ledger = start(&hub, "ledger", &["ledger", "--clients", "2", "--dir", &at("")])?;
         let socket = self.socket_dir(pod)?.display().to_string();
@@ -401,7 +402,8 @@ impl<'a> Demo<'a> {
     async fn wait_until_unmounted(&self, node: u64, witnesses: &[ProcessId]) -> Result<Instant> {
         sleep(STALE_POD_LIFETIME).await;
         kill_all(witnesses, EXIT_TIMEOUT).context("a witness is stuck on the failed device")?;
-        let (machine, points) = (self.cluster.machine(node)?, self.mount_points()?);
+        let machine = self.cluster.machine(node)?;
+        let points = self.mount_points()?;
         let gone = move || !points.iter().any(|point| is_mounted(machine, point));
         let gone = spawn_blocking(move || wait_until(STEP_TIMEOUT, gone)).await?;
         ensure!(gone, "the volume is still mounted on n{node} after {STEP_TIMEOUT:?}");

@@ -85,7 +85,8 @@ pub(super) fn unpack_images(cluster: &Cluster, holdfast: &Path) -> Result<()> {
 
 /// Writes wrappers of `kubectl` and `helm`, and the fault injection scripts.
 pub(super) fn write_commands(cluster: &Cluster, holdfast: &Path) -> Result<()> {
-    let (dir, programs) = (cluster.layout.dir.display(), cluster.programs.display());
+    let dir = cluster.layout.dir.display();
+    let programs = cluster.programs.display();
     let hub = Layout::namespace_path(&cluster.layout.hub());
     for (name, folder) in [("kubectl", programs.to_string()), ("helm", format!("{dir}/scripts"))] {
         let wrapper = format!(

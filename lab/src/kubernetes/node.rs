@@ -24,7 +24,8 @@ pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
     let route = |namespace: &str, to: &str, by: &str| {
         run("ip", &["-n", namespace, "route", "replace", to, "via", by]).map(drop)
     };
-    let (hub, address) = (cluster.hub_ip().to_string(), ip(node));
+    let hub = cluster.hub_ip().to_string();
+    let address = ip(node);
     route(&namespace, "default", &hub)?;
     route(&layout.hub(), &cluster.pods(node), &address)?;
     for other in (1..=cluster.nodes).filter(|other| *other != node) {

@@ -62,7 +62,8 @@ pub fn create(layout: &Layout, node: u64, pool_bytes: u64) -> Result<PathBuf> {
     fs::write(init_file(layout, node), INIT)?;
     build_library(&library_file(layout, node))?;
     fs::create_dir_all(jobs(layout, node))?;
-    let (pool, data) = (layout.pool_file(node), data_file(layout, node));
+    let pool = layout.pool_file(node);
+    let data = data_file(layout, node);
     for (file, bytes) in [(&pool, pool_bytes), (&data, DATA_BYTES)] {
         fs::File::create(file)
             .and_then(|file| file.set_len(bytes))

@@ -48,7 +48,10 @@ pub(super) fn far(node: u64) -> String {
 pub(super) fn set(layout: &Layout, programs: &Path, node: u64, delay: Duration) -> Result<()> {
     let hub = layout.hub();
     let link = |args: &[&str]| ip_in(&hub, &[&["link"], args].concat());
-    let (port, cable, near, far) = (port(node), cable(node), near(node), far(node));
+    let port = port(node);
+    let cable = cable(node);
+    let near = near(node);
+    let far = far(node);
     link(&["set", &port, "master", "br0"])?;
     for interface in [&cable, &near, &far] {
         if link(&["show", interface]).is_ok() {
@@ -77,7 +80,8 @@ pub(super) fn set(layout: &Layout, programs: &Path, node: u64, delay: Duration) 
 /// Creates the line's two interfaces, and forwards frames until both are deleted.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let create = |name: String| tap::create(&name).with_context(|| format!("creating TAP {name}"));
-    let (near, far) = (&create(near(arguments.node))?, &create(far(arguments.node))?);
+    let near = &create(near(arguments.node))?;
+    let far = &create(far(arguments.node))?;
     let delay = Duration::from_micros(arguments.microseconds);
     // The default slack would add 50 µs to each delay.
     nix::sys::prctl::set_timerslack(1_000)?;

@@ -35,7 +35,8 @@ pub fn create_hub(layout: &Layout) -> Result<()> {
 /// # Errors
 /// If `ip` fails.
 pub fn create_node(layout: &Layout, node: u64) -> Result<()> {
-    let (hub, namespace) = (layout.hub(), layout.namespace(node));
+    let hub = layout.hub();
+    let namespace = layout.namespace(node);
     let port = port(node);
     run("ip", &["netns", "add", &namespace])?;
     ip_in(

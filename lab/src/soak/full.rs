@@ -51,7 +51,8 @@ pub(super) async fn fill(lab: &Lab, node: u64) -> Result<()> {
     let volume = lab.client(node)?.with_deadline(STEP_TIMEOUT).create_volume(request).await?;
     let local = lab.local_client(node)?.with_deadline(STEP_TIMEOUT);
     let device = local.attach_volume(&volume.volume_id, "").await?.device;
-    let (mut written, mut end) = (0, Instant::now() + STEP_TIMEOUT);
+    let mut written = 0;
+    let mut end = Instant::now() + STEP_TIMEOUT;
     loop {
         // Writing more than this would block until space is freed.
         let available = local.get_attachment(&volume.volume_id).await?.available_bytes;

@@ -205,7 +205,8 @@ impl Soak {
     async fn round(&mut self, fault: Fault, lasts: Duration, seed: u64) -> Result<Database> {
         sleep(LOAD_TIME).await;
         // A session also ends if the server recovers from a PANIC without exiting.
-        let (node, session) = (self.pod.node, self.pod.postgres.connect().await?);
+        let node = self.pod.node;
+        let session = self.pod.postgres.connect().await?;
         self.inject_and_recover(fault, lasts, seed).await?;
         Ok(if self.pod.node != node {
             Database::Moved

@@ -49,14 +49,16 @@ pub async fn run(plan: &Plan, only: &[String]) -> Result<()> {
     let mut connections = LEDGER_CLIENTS as usize;
     for (fault, lengths) in outages {
         for &seconds in lengths {
-            let (begun, rejoins_before) = (clock::now(), rejoins(&soak).await?);
+            let begun = clock::now();
+            let rejoins_before = rejoins(&soak).await?;
             let round = soak.round(fault, Duration::from_secs(seconds), 0).await;
             let database = round.with_context(|| format!("{fault} for {seconds} s"))?;
             sleep(LOAD_TIME).await;
             let pause = soak.audit(&mut summary, begun).await? as f64 / 1e3;
             let all = journal::read(&soak.ledger.connections())?.len();
             let errors = all.saturating_sub(std::mem::replace(&mut connections, all));
-            let (dropped, lost) = (rejoins(&soak).await? - rejoins_before, summary.lost);
+            let dropped = rejoins(&soak).await? - rejoins_before;
+            let lost = summary.lost;
             say!(
                 "| {fault} | {seconds} s | {pause:.1} s | {errors} | {database} | {dropped} | {lost} |"
             );

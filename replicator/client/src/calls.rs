@@ -115,7 +115,8 @@ impl Client {
     /// Returns the volumes of the claim `namespace/name`, or of claims called `name` in any
     /// namespace.
     async fn volumes_of_claim(&self, text: &str) -> Result<Vec<Volume>, Error> {
-        let (mut found, mut after) = (Vec::new(), String::new());
+        let mut found = Vec::new();
+        let mut after = String::new();
         loop {
             let page = self.list_volumes(0, &after).await?;
             found.extend(page.volumes.into_iter().filter(|volume| {
@@ -223,7 +224,8 @@ impl Client {
         starting_after: &str,
         volume_id: &str,
     ) -> Result<ListSnapshotsResponse, Error> {
-        let (starting_after, volume_id) = (starting_after.to_owned(), volume_id.to_owned());
+        let starting_after = starting_after.to_owned();
+        let volume_id = volume_id.to_owned();
         let request = ListSnapshotsRequest { max_entries, starting_after, volume_id };
         call!(self, "ListSnapshots", Leader, Duration::ZERO, control.list_snapshots, request)
     }
@@ -323,7 +325,8 @@ impl Client {
         snapshot_id: &str,
         coordinator: Option<u64>,
     ) -> Result<(), Error> {
-        let (volume_id, snapshot_id) = (volume_id.to_owned(), snapshot_id.to_owned());
+        let volume_id = volume_id.to_owned();
+        let snapshot_id = snapshot_id.to_owned();
         let request = TakeSnapshotRequest { volume_id, snapshot_id, coordinator };
         call!(self, "TakeSnapshot", Once, Duration::ZERO, peer.take_snapshot, request).map(|_| ())
     }

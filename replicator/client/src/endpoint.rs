@@ -87,7 +87,8 @@ impl Endpoint {
                     .connect_with_connector_lazy(connector)
             }
             Self::Tcp(address) => {
-                let (address, credentials) = (*address, credentials.cloned());
+                let address = *address;
+                let credentials = credentials.cloned();
                 let connector = tower::service_fn(move |_: Uri| {
                     let credentials = credentials.clone();
                     async move {

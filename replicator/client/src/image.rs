@@ -47,7 +47,8 @@ impl Verifier {
     /// # Errors
     /// INVALID_ARGUMENT for a misplaced chunk, DATA_LOSS for a wrong checksum.
     pub fn chunk(&mut self, chunk: &ImageChunk) -> Result<(), Status> {
-        let (offset, len) = (chunk.offset, chunk.data.len() as u64);
+        let offset = chunk.offset;
+        let len = chunk.data.len() as u64;
         if !in_bounds(offset, len, self.size) || len > MAX_IO || offset < self.reached {
             return Err(Status::invalid_argument(format!(
                 "a chunk of {len} bytes at {offset} is not accepted; accepted: up to {MAX_IO} \
@@ -66,7 +67,8 @@ impl Verifier {
     /// # Errors
     /// DATA_LOSS if a chunk is missing.
     pub fn end(&self, end: ImageEnd) -> Result<(), Status> {
-        let (received, sent) = (self.data_bytes, end.data_bytes);
+        let received = self.data_bytes;
+        let sent = end.data_bytes;
         if received == sent {
             return Ok(());
         }
@@ -86,7 +88,8 @@ mod tests {
         assert_eq!(places, [(2, 8192), (5, 4096)]);
 
         assert!(Verifier::new(5 * BLOCK).chunk(&found[1]).is_err(), "beyond the end");
-        let (mut verifier, end) = (Verifier::new(6 * BLOCK), ImageEnd { data_bytes: 3 * BLOCK });
+        let mut verifier = Verifier::new(6 * BLOCK);
+        let end = ImageEnd { data_bytes: 3 * BLOCK };
         assert!(verifier.chunk(&ImageChunk { crc32c: 0, ..found[0].clone() }).is_err());
         assert!(verifier.chunk(&found[0]).is_ok());
         assert!(verifier.chunk(&found[0]).is_err(), "repeated");

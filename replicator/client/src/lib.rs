@@ -199,7 +199,8 @@ impl Client {
     #[must_use]
     pub fn for_images(&self) -> Self {
         let leader = self.shared().leader.clone();
-        let (endpoints, credentials) = (self.endpoints(), self.credentials());
+        let endpoints = self.endpoints();
+        let credentials = self.credentials();
         let shared = Shared { endpoints, leader, credentials, bulk: true, ..Shared::default() };
         Self { shared: Arc::new(Mutex::new(shared)), ..self.clone() }
     }

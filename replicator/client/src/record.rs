@@ -106,7 +106,9 @@ mod tests {
             (FailoverStep::Attached, "a", 3, 3, 14_000),
             (FailoverStep::NodeDown, "a", 3, 6, 90_000),
         ] {
-            let (step, volume_id, message) = (step.into(), volume.into(), ms.to_string());
+            let step = step.into();
+            let volume_id = volume.into();
+            let message = ms.to_string();
             let event = Event { kind, step, volume_id, node, epoch, message, ..Event::default() };
             learn(&mut all, &event);
         }

@@ -19,7 +19,8 @@ impl Client {
         nodes: &[Node],
     ) -> BTreeMap<u64, Result<Statistics, Error>> {
         let ask = |node: &Node| {
-            let (client, node) = (self.clone(), node.clone());
+            let client = self.clone();
+            let node = node.clone();
             async move { (node.node, client.statistics_of(&node).await) }
         };
         nodes.iter().map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().collect()

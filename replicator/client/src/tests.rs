@@ -36,7 +36,9 @@ fn endpoint_errors_list_the_accepted_forms() {
 
 #[test]
 fn a_route_prefers_the_leader_then_takes_turns() {
-    let (a, b, c) = (tcp("127.0.0.1:1"), tcp("127.0.0.1:2"), tcp("127.0.0.1:3"));
+    let a = tcp("127.0.0.1:1");
+    let b = tcp("127.0.0.1:2");
+    let c = tcp("127.0.0.1:3");
     let both = [a.clone(), b.clone()];
 
     let mut route = Route::new(Scope::Leader, &both, Some(c.clone()));
@@ -111,7 +113,8 @@ async fn non_idempotent_call_is_not_retried() {
         let error = client.take_snapshot("v", "s", None).await.unwrap_err();
         assert!(matches!(error, Error::Status { .. }), "{error}");
     }
-    let (client, calls) = (Client::new(["127.0.0.1:1"]).unwrap(), AtomicUsize::new(0));
+    let client = Client::new(["127.0.0.1:1"]).unwrap();
+    let calls = AtomicUsize::new(0);
     let attempt = |_, _| {
         calls.fetch_add(1, Ordering::Relaxed);
         async { Err::<Response<()>, _>(Status::unavailable("perhaps it was done")) }

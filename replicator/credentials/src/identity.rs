@@ -131,7 +131,8 @@ impl TlsIdentity {
         trusted.extend(
             own_certificates.previous.iter().flat_map(|previous| previous.trusted.roots.clone()),
         );
-        let (own_certificates, trusted) = (Arc::new(own_certificates), Arc::new(trusted));
+        let own_certificates = Arc::new(own_certificates);
+        let trusted = Arc::new(trusted);
         let clients = WebPkiClientVerifier::builder_with_provider(Arc::clone(&trusted), provider());
         let client_verifier = clients.build().map_err(refuse)?;
         let mut server = ServerConfig::builder_with_provider(provider())

@@ -167,7 +167,8 @@ impl Registrar {
         valid: Duration,
     ) -> Result<Token, Error> {
         let Settings { cluster, address, .. } = self.settings()?;
-        let (secret, service) = (secret::random()?, self.service()?.1);
+        let secret = secret::random()?;
+        let service = self.service()?.1;
         let grant = Grant { subject, name, join_before: SystemTime::now() + valid };
         write_json(&self.entry(kind, &secret), &grant)?;
         Ok(Token { cluster, subject, address, service, secret })

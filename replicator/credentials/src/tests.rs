@@ -36,7 +36,8 @@ fn a_certificate_names_one_subject_of_one_cluster() {
 
 #[tokio::test]
 async fn handshake_authenticates_both_sides() {
-    let (id, ca) = (cluster(1), CertificateAuthority::new(cluster(1)).unwrap());
+    let id = cluster(1);
+    let ca = CertificateAuthority::new(cluster(1)).unwrap();
     // Round-trip through PEM, as the Kubernetes controller does.
     let ca = CertificateAuthority::from_pem(&ca.to_pem()).unwrap();
     let server = credentials(&ca.issue(id, Subject::Node(NodeId(2))).unwrap());
@@ -173,7 +174,8 @@ fn certificate_is_due_after_two_days_and_tolerates_clock_skew() {
 
 async fn served(directory: &std::path::Path) -> Registrar {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (registrar, address) = (Registrar::at(directory), listener.local_addr().unwrap());
+    let registrar = Registrar::at(directory);
+    let address = listener.local_addr().unwrap();
     registrar.init(&Settings { cluster: cluster(1), address, lifetime_seconds: 86_400 }).unwrap();
     tokio::spawn(service::serve(registrar.clone(), listener));
     registrar

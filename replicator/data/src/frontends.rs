@@ -102,7 +102,8 @@ impl Frontends {
         id: VolumeId,
         socket: OwnedFd,
     ) -> Result<(), DataError> {
-        let (volume, now) = (volumes.get(id)?, cx.now());
+        let volume = volumes.get(id)?;
+        let now = cx.now();
         let socket = into_ring(socket)?;
         let export = Export { name: id.to_string(), size: volume.size() };
         let nbd = |owner| NbdConnection::for_kernel(owner, socket, export, now);
@@ -170,7 +171,8 @@ impl Frontends {
             return;
         }
         let Some(Ok(socket)) = socket.map(into_ring) else { return };
-        let (export, now) = (Export { name: id.to_string(), size: volume.size() }, cx.now());
+        let export = Export { name: id.to_string(), size: volume.size() };
+        let now = cx.now();
         self.add_server(cx, id, None, |owner| NbdConnection::new(owner, socket, export, now));
     }
 
@@ -184,7 +186,8 @@ impl Frontends {
         linger: &mut Linger,
         completion: Completion,
     ) {
-        let (owner, now) = (completion.token.owner, cx.now());
+        let owner = completion.token.owner;
+        let now = cx.now();
         let Some(Entry { volume, kind }) = self.entries.get_mut(&owner) else { return };
         let volume = *volume;
         match kind {

@@ -54,7 +54,8 @@ pub fn start(
     listener: TcpListener,
 ) -> Result<(DataHandle, UnboundedReceiver<DataEvent>), PoolError> {
     let (sender, receiver) = tokio::sync::mpsc::unbounded_channel();
-    let (events, directory) = (sender.downgrade(), Directory::default());
+    let events = sender.downgrade();
+    let directory = Directory::default();
     let (first, join) = PoolThread::spawn(config.clone(), listener, &directory, sender)?;
     let by_address = [(first.address(), first.clone())].into();
     let threads = Mutex::new(Threads { by_address, homes: BTreeMap::new(), running: vec![join] });

@@ -111,12 +111,13 @@ impl LocalStore {
             }
             Output::CloseSession { session } => return Some(SessionOutput::Closed(session)),
             Output::Read { id, offset, len } => {
-                let (fd, buf) = (self.pool.as_ref()?.file.fd(), BufMut::with_len(len as usize));
+                let fd = self.pool.as_ref()?.file.fd();
+                let buf = BufMut::with_len(len as usize);
                 self.submit(cx, id, Operation::Read(len.into()), Op::ReadAt { fd, offset, buf });
             }
             Output::Write { id, offset, data, durable } => {
-                let (fd, write) =
-                    (self.pool.as_ref()?.file.fd(), Operation::Write(data.len() as u64));
+                let fd = self.pool.as_ref()?.file.fd();
+                let write = Operation::Write(data.len() as u64);
                 self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync: durable });
             }
             Output::Sync { id } => {

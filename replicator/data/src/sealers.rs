@@ -38,7 +38,8 @@ impl Sealers {
         answer: Answer<SealInfo>,
     ) {
         self.last_id += 1;
-        let (id, replica) = (self.last_id, hello.replica);
+        let id = self.last_id;
+        let replica = hello.replica;
         let hello = Hello { role: Role::Sealer, ..hello };
         let link = match address.or_else(|| cx.sibling(&hello)) {
             None => Some(Link::Local(cx.open_session(SessionClient::Sealer(id), hello))),

@@ -339,7 +339,8 @@ impl Thread {
     // ---- timers ------------------------------------------------------------------------------
 
     fn fire_timers(&mut self) {
-        let (now, cx) = (self.cx.now(), &mut self.cx);
+        let now = self.cx.now();
+        let cx = &mut self.cx;
         self.store.tick(cx);
         if now.since(self.buffers_released) >= BUFFER_RELEASE_INTERVAL {
             self.buffers_released = now;

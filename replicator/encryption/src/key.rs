@@ -168,7 +168,8 @@ mod tests {
 
     #[test]
     fn only_its_passphrase_unwraps_a_key() {
-        let (key, right) = (DataKey::generate().unwrap(), passphrase("the right passphrase"));
+        let key = DataKey::generate().unwrap();
+        let right = passphrase("the right passphrase");
         assert_ne!(key.expose(), DataKey::generate().unwrap().expose());
         let wrapped = key.wrap(&right).unwrap();
         assert_ne!(wrapped, key.wrap(&right).unwrap(), "a salt is used once");

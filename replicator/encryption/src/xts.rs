@@ -132,7 +132,8 @@ mod tests {
 
     #[test]
     fn matches_independent_xts_implementation() {
-        let (ours, SectorCipher { data, tweak }) = (cipher(), cipher());
+        let ours = cipher();
+        let SectorCipher { data, tweak } = cipher();
         let theirs = Xts128::new(data, tweak);
         for first in [0, 1, 7, 8, u64::from(u32::MAX) - 3, u64::MAX / 512 - 40] {
             for sectors in 0..=33 {

@@ -19,7 +19,8 @@ const SIZE: u64 = WRITES * BLOCK;
 
 fn main() {
     let mut engine = Engine::new(config());
-    let (mut inputs, mut out) = (VecDeque::from([Input::Start]), Vec::new());
+    let mut inputs = VecDeque::from([Input::Start]);
+    let mut out = Vec::new();
     let data = Buf::zeroed(BLOCK as usize);
     let mut submitted = 0;
     while let Some(input) = inputs.pop_front() {

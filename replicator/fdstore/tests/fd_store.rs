@@ -71,7 +71,8 @@ fn devices_outlive_the_connection_and_store_exits_when_empty() {
     let socket = directory.path().join("fd-store.sock");
     let grace = Duration::from_secs(30);
     let (daemon, child) = start(&socket, grace);
-    let (b, a) = (device("b", directory.path()), device("a", directory.path()));
+    let b = device("b", directory.path());
+    let a = device("a", directory.path());
     daemon.keep(&b, file("fd of b").as_fd()).unwrap();
     daemon.keep(&a, file("an earlier a").as_fd()).unwrap();
     daemon.keep(&a, file("fd of a").as_fd()).unwrap();
@@ -204,7 +205,8 @@ fn service_outlives_its_devices_and_leaves_them_to_a_connected_daemon() {
     let socket = directory.path().join("created/fd-store.sock");
     let mut service = std::process::Command::new(PROGRAM);
     let service = service.args(["--grace-seconds", "1", "--socket"]).arg(&socket).spawn().unwrap();
-    let (a, b) = (device("a", directory.path()), device("b", directory.path()));
+    let a = device("a", directory.path());
+    let b = device("b", directory.path());
     let daemon = connect(&socket);
     daemon.keep(&a, file("a").as_fd()).unwrap();
     daemon.forget("a").unwrap();

@@ -96,7 +96,8 @@ impl RebuildBudget {
     /// Records a background request of `volume` for `bytes`, and returns that volume's window.
     pub fn requested(&mut self, now: Instant, volume: VolumeId, bytes: u64) -> u64 {
         self.requested += bytes;
-        let (elapsed, joined) = (now.since(self.since), self.volumes[0].insert(volume));
+        let elapsed = now.since(self.since);
+        let joined = self.volumes[0].insert(volume);
         if elapsed >= REBUILD_INTERVAL {
             let intervals = elapsed.div_duration_f64(REBUILD_INTERVAL);
             // The old window counts as two intervals, because requests come in bursts.

@@ -116,7 +116,8 @@ impl Congestion {
         if round_trip <= target {
             self.on_time = now;
         }
-        let (since, shortest) = (self.period.0, self.period.1.min(round_trip));
+        let since = self.period.0;
+        let shortest = self.period.1.min(round_trip);
         if now.since(since) < REVIEW_INTERVAL {
             self.period.1 = shortest;
             return;

@@ -143,7 +143,8 @@ impl Link {
             }
             _ => return free(Class::Barrier, Kind::Other),
         };
-        let (cost, small) = (len.max(MIN_COST), len <= SMALL && !background);
+        let cost = len.max(MIN_COST);
+        let small = len <= SMALL && !background;
         self.small += u32::from(small);
         if small && kind == Kind::Write {
             self.unflushed += cost;
@@ -241,7 +242,8 @@ impl Gate {
         }
         // A peer that repeats a sequence number must not leak the window.
         self.answered(now, submission.link, submission.seq);
-        let (link, index) = (self.links.get_mut(&submission.link)?, limit_of(label.class));
+        let link = self.links.get_mut(&submission.link)?;
+        let index = limit_of(label.class);
         link.in_flight[index] += label.cost;
         self.in_flight[index] += label.cost;
         self.background += label.background_cost();
@@ -253,7 +255,8 @@ impl Gate {
     pub fn answered(&mut self, now: Instant, link: u64, seq: u64) -> Option<Answered> {
         let link = self.links.get_mut(&link)?;
         let (label, passed, in_flight) = link.passed.remove(&seq)?;
-        let (Label { class, cost, .. }, took) = (label, now.since(passed));
+        let Label { class, cost, .. } = label;
+        let took = now.since(passed);
         link.small -= u32::from(label.small);
         link.in_flight[limit_of(class)] -= cost;
         self.in_flight[limit_of(class)] -= cost;

@@ -123,7 +123,8 @@ impl<T: Clone> Path<T> {
             }
             self.overdue.push_back(marker);
         }
-        let ([large, small], window) = (&self.loads, self.congestion.window());
+        let [large, small] = &self.loads;
+        let window = self.congestion.window();
         self.draining &= large.marked > 0;
         let open = |lane| match lane {
             Lane::Small => small.marked < window.max(MIN_SMALL_WINDOW),
@@ -138,7 +139,8 @@ impl<T: Clone> Path<T> {
             rest.end.min(rest.start + self.congestion.fragment() as usize)
         };
         let range = core::mem::replace(&mut rest.start, end)..end;
-        let (unfinished, bytes) = ((end < rest.end).then(|| frame.clone()), range.len() as u64);
+        let unfinished = (end < rest.end).then(|| frame.clone());
+        let bytes = range.len() as u64;
         let finished = self.queue.served(lane, link, bytes, unfinished.is_none());
         let frame = unfinished.or(finished.map(|(frame, ..)| frame))?;
         Some(Fragment { link, frame, range, marker: self.sent(now, link, small, bytes) })

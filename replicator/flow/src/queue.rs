@@ -136,7 +136,8 @@ impl<T> FairQueue<T> {
             Lane::Bulk => self.bulk_lead.min(0) + weighted,
             Lane::Background => self.bulk_lead.max(0) - weighted * BULK_WEIGHT,
         };
-        let (link, lane) = (self.links.get_mut(&id)?, lane as usize);
+        let link = self.links.get_mut(&id)?;
+        let lane = lane as usize;
         self.turns[lane].remove(&(link.start[lane], id));
         self.clock[lane] = self.clock[lane].max(link.start[lane]);
         link.start[lane] = self.clock[lane] + cost;

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn requests_are_translated_or_refused() {
-        let (offset, len) = (512, 1024);
+        let offset = 512;
+        let len = 1024;
         let write = |fua| Ok(BlockOp::Write { offset, data: Buf::copy_of(&[7; 1024]), fua });
         let zeroes = |fua| Ok(BlockOp::WriteZeroes { offset, len, fua });
         for (operation, offset, len, fua, expected) in [

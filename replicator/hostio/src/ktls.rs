@@ -108,10 +108,12 @@ pub fn send_handshake(socket: &impl AsFd, message: &[u8]) -> io::Result<()> {
 /// # Errors
 /// `InvalidData` if it is not a handshake record, for example an alert.
 pub fn receive_handshake<'b>(socket: &impl AsFd, buf: &'b mut [u8]) -> io::Result<&'b [u8]> {
-    let (mut iovs, mut control) = ([IoSliceMut::new(buf)], nix::cmsg_space!(u8));
+    let mut iovs = [IoSliceMut::new(buf)];
+    let mut control = nix::cmsg_space!(u8);
     let fd = socket.as_fd().as_raw_fd();
     let record = recvmsg::<()>(fd, &mut iovs, Some(&mut control), MsgFlags::MSG_DONTWAIT)?;
-    let (kind, bytes) = (record.cmsgs()?.next(), record.bytes);
+    let kind = record.cmsgs()?.next();
+    let bytes = record.bytes;
     match kind {
         Some(ControlMessageOwned::TlsGetRecordType(TlsGetRecordType::Handshake)) => {
             Ok(&buf[..bytes])

@@ -36,7 +36,8 @@ pub fn into_ring(fd: OwnedFd) -> io::Result<Fd> {
 /// Sends as much as a connected socket accepts without blocking, and removes it from `bufs`. The
 /// caller passes the rest to [`crate::Op::Send`], which also reports any error.
 pub fn send_at_once(fd: &Fd, bufs: &mut Vec<Buf>) {
-    let (fd, flags) = (fd.as_raw_fd(), MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL);
+    let fd = fd.as_raw_fd();
+    let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
     let sent = if let [only] = &bufs[..] {
         send(fd, only.as_slice(), flags)
     } else {

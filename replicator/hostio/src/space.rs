@@ -72,7 +72,8 @@ impl BackingFile {
 /// The path in sysfs is wrong if another container attached the device, and the name in the device
 /// may be truncated. The inode number tells which of them is right.
 fn behind_loop(device: &Path, metadata: &Metadata) -> Option<PathBuf> {
-    let (major, minor) = (libc::major(metadata.rdev()), libc::minor(metadata.rdev()));
+    let major = libc::major(metadata.rdev());
+    let minor = libc::minor(metadata.rdev());
     let shown = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/loop/backing_file"));
     let shown = PathBuf::from(shown.ok()?.trim_end_matches('\n'));
     let (name, inode) = ioctl::loop_backing(&File::open(device).ok()?).ok()?;

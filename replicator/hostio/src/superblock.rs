@@ -96,7 +96,8 @@ pub fn trim(root: &File, start: u64, len: u64, min_len: u64) -> std::io::Result<
 /// device's existing superblock.
 fn mount(device: &Path, fs_type: &str, read_only: bool) -> Result<File, Errno> {
     let text = |bytes: &[u8]| CString::new(bytes).map_err(|_| Errno::EINVAL);
-    let (fs_type, source) = (text(fs_type.as_bytes())?, text(device.as_os_str().as_bytes())?);
+    let fs_type = text(fs_type.as_bytes())?;
+    let source = text(device.as_os_str().as_bytes())?;
     // SAFETY: fsopen reads one string, which outlives the call, and returns a new descriptor.
     let context =
         descriptor(unsafe { libc::syscall(libc::SYS_fsopen, fs_type.as_ptr(), FSOPEN_CLOEXEC) })?;

@@ -231,7 +231,8 @@ pub fn of(number: DeviceNumber) -> Vec<User> {
     let namespace = |process: &Path| fs::read_link(process.join("ns/mnt")).ok();
     let here = [Path::new("/proc/self"), Path::new("/proc/1")].map(namespace);
     let mut tables: BTreeMap<PathBuf, MountTable> = BTreeMap::new();
-    let (mut users, mut points) = (Vec::new(), Vec::new());
+    let mut users = Vec::new();
+    let mut points = Vec::new();
     for pid in pids {
         let directory = PathBuf::from(format!("/proc/{pid}"));
         let Some(namespace) = namespace(&directory) else { continue };

@@ -90,7 +90,8 @@ mod tests {
 
     #[test]
     fn added_fields_change_no_byte_until_they_are_used() -> Result<(), CodecError> {
-        let (old, unused) = (Old { size: 7 }, New { size: 7, first: None, second: None });
+        let old = Old { size: 7 };
+        let unused = New { size: 7, first: None, second: None };
         let used = New { second: Some(None), ..unused };
         assert_eq!(encode(&old)?, [FORMAT, 0xa1, 0, 7]);
         assert_eq!(encode(&unused)?, encode(&old)?);

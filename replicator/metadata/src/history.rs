@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn changes_are_complete_or_unknown() {
-        let (mut history, last) = (History::default(), ENTRIES_KEPT as u64 + 10);
+        let mut history = History::default();
+        let last = ENTRIES_KEPT as u64 + 10;
         for index in 1..=last {
             history.record(index, Changes { nodes: [NodeId(index)].into(), ..Changes::default() });
         }

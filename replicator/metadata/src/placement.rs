@@ -252,7 +252,8 @@ fn sort_by_load(state: &State, request: &Request, pools: &mut [Location]) {
     };
     let mut nodes = BTreeMap::<NodeId, (u64, u64)>::new();
     for at in &*pools {
-        let ((weight, free, _), sum) = (figures(*at), nodes.entry(at.node).or_default());
+        let (weight, free, _) = figures(*at);
+        let sum = nodes.entry(at.node).or_default();
         *sum = (sum.0.saturating_add(weight), sum.1.saturating_add(free));
     }
     let siblings = siblings(state, &request.claim, request.volume);
@@ -318,7 +319,8 @@ pub fn shortfalls(state: &State, request: &Request) -> String {
         {
             return reason.to_owned();
         }
-        let (unprovisioned, mebibytes) = (headroom(state, at), |bytes: u64| bytes >> 20);
+        let unprovisioned = headroom(state, at);
+        let mebibytes = |bytes: u64| bytes >> 20;
         match request.free.get(&at) {
             Some(free) if free.saturating_mul(OVERCOMMIT) < request.size => {
                 format!("its pool has {} MiB free for new volumes", mebibytes(*free))
@@ -382,8 +384,8 @@ fn spread(nodes: &[(NodeId, Capacity)], repl: u32) -> u64 {
         let sum: u128 = nodes.iter().map(|(_, it)| u128::from(it.available.min(total))).sum();
         sum >= u128::from(repl) * u128::from(total)
     };
-    let (mut low, mut high) =
-        (0, nodes.iter().fold(0u64, |sum, (_, it)| sum.saturating_add(it.available)));
+    let mut low = 0;
+    let mut high = nodes.iter().fold(0u64, |sum, (_, it)| sum.saturating_add(it.available));
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         if fits(middle) { low = middle } else { high = middle - 1 }

@@ -194,9 +194,11 @@ mod tests {
     #[test]
     fn activation_is_noticed_without_its_answer() {
         let mut cluster = Cluster::attached(&[1, 2]);
-        let (version, isr) = (cluster.isr_version(), [replica(2), replica(1)]);
+        let version = cluster.isr_version();
+        let isr = [replica(2), replica(1)];
         let Volume { epoch, attachment, .. } = cluster.state.volumes[&VOLUME].clone();
-        let (ours, other) = (attachment.instance().unwrap(), EngineInstance::from_bytes([99; 16]));
+        let ours = attachment.instance().unwrap();
+        let other = EngineInstance::from_bytes([99; 16]);
         assert_eq!(activated(&cluster.state, VOLUME, ours, &isr), Some(version));
         assert_eq!(activated(&cluster.state, VOLUME, other, &isr), None);
         assert_eq!(activated(&cluster.state, VOLUME, ours, &isr[..1]), None);
@@ -209,7 +211,8 @@ mod tests {
     fn outcome_alone_tells_the_current_isr() {
         let mut cluster = Cluster::new();
         cluster.volume(&[1, 2]);
-        let (epoch, isr_version) = (cluster.attach(1), cluster.isr_version());
+        let epoch = cluster.attach(1);
+        let isr_version = cluster.isr_version();
         // The change, its duplicate, and another change of the same version.
         for remove in [vec![replica(2)], vec![replica(2)], vec![]] {
             let outcome =

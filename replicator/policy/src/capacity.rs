@@ -185,7 +185,8 @@ impl<'s> Reservations<'s> {
     }
 
     fn compute(&self, at: Location) -> Transit {
-        let (mut targets, mut freeing) = (Vec::new(), 0);
+        let mut targets = Vec::new();
+        let mut freeing = 0;
         for volume in self.state.volumes.find(VolumeKey::InTransit(at)) {
             for replica in volume.replicas.values().filter(|replica| replica.location() == at) {
                 let unshared = self.unshared(replica).unwrap_or(0);
@@ -194,7 +195,8 @@ impl<'s> Reservations<'s> {
                 {
                     freeing += unshared;
                 } else if is_incomplete(volume, replica) && !replica.paused {
-                    let (new, missing) = (is_new(volume, replica), self.missing(volume, replica));
+                    let new = is_new(volume, replica);
+                    let missing = self.missing(volume, replica);
                     let unbounded = volume.is_importing() && volume.source_bytes == 0;
                     let target = Target {
                         replica: replica.replica,

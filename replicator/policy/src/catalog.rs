@@ -137,8 +137,9 @@ mod tests {
             ),
             (|c| _ = c.done(Command::ReplicaDeleted { replica: replica(1) }), None),
         ];
-        let (mut cluster, mut bytes, at) =
-            (Cluster::new(), Vec::new(), Location { node: NodeId(1), pool: pool(1) });
+        let mut cluster = Cluster::new();
+        let mut bytes = Vec::new();
+        let at = Location { node: NodeId(1), pool: pool(1) };
         for (row, (change, expected)) in rows.into_iter().enumerate() {
             change(&mut cluster);
             let stored = Catalog::decode(&bytes).unwrap_or_default();

@@ -240,7 +240,8 @@ impl HeartbeatTable {
     /// See [`replace::blocked`]. If thousands of volumes lack a replica, only some are explained.
     pub fn blocked_rebuilds(&mut self, state: &State, now: Instant) -> BTreeMap<VolumeId, String> {
         self.worklist.follow(state, now);
-        let (gone, targets) = (self.gone_pools(state), self.targets(state));
+        let gone = self.gone_pools(state);
+        let targets = self.targets(state);
         let blocked = |id: &VolumeId| {
             let volume = state.volumes.get(id)?;
             Some((*id, replace::blocked(state, volume, &self.gone_for(volume, &gone), &targets)?))

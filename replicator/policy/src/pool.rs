@@ -248,7 +248,8 @@ pub fn plan_for(
             (ReplicaState::Ready, Some(found))
                 if found.sealed < record.sealed && !planted(Bug::TrustOlderImage) =>
             {
-                let (known, sealed) = (record.sealed, found.sealed);
+                let known = record.sealed;
+                let sealed = found.sealed;
                 fail(&format!(
                     "the pool has an older image of the replica: expected sealed epoch {known}, found {sealed}"
                 ))
@@ -362,7 +363,8 @@ pub fn orphans<'a>(
 #[must_use]
 pub fn as_found(found: &ReplicaInfo) -> FoundReplica {
     let ReplicaInfo { replica, sealed, size, .. } = *found;
-    let (snapshots, partly_resynced) = (found.snapshots.clone(), found.is_partly_resynced());
+    let snapshots = found.snapshots.clone();
+    let partly_resynced = found.is_partly_resynced();
     FoundReplica { replica, sealed, size, snapshots, partly_resynced }
 }
 

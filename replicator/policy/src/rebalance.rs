@@ -92,7 +92,8 @@ impl Rebalancer {
             return None;
         }
         self.due = now.after(MOVE_INTERVAL);
-        let (search, state) = (self.search(targets, list, now)?, targets.state);
+        let search = self.search(targets, list, now)?;
+        let state = targets.state;
         let densest = || search.pools.iter().rev().filter(|_| by_pools);
         let full = densest().filter(|pool| pool.exceeds(NEARLY_FULL_PERCENT, 0));
         let remote =
@@ -156,7 +157,8 @@ impl Rebalancer {
         for (node, pool) in
             state.pools().filter(|(n, pool)| n.serves(pool.id) && n.mode(pool) == PoolMode::Active)
         {
-            let (at, bytes) = (node.location(pool), pool.bytes);
+            let at = node.location(pool);
+            let bytes = pool.bytes;
             let used = bytes.saturating_sub(targets.unreserved(at)?);
             pools.push(Pool { at, bytes, used, weight: Load::of(state, at).weight() });
         }
@@ -261,7 +263,8 @@ impl<'s> Search<'s> {
         {
             return None;
         }
-        let (from, data) = (*self.pool(replica.location())?, self.targets.data_of(volume)?);
+        let from = *self.pool(replica.location())?;
+        let data = self.targets.data_of(volume)?;
         let siblings = siblings(state, &volume.claim, Some(volume.volume));
         Some(Candidate { volume, replica, from, data, reason, siblings })
     }
@@ -302,7 +305,8 @@ impl<'s> Search<'s> {
 
     fn allows(&self, candidate: &Candidate<'_>, to: &Pool) -> bool {
         let Candidate { volume, from, data, reason, .. } = *candidate;
-        let (attached, same_node) = (volume.attachment.attached_node(), to.at.node == from.at.node);
+        let attached = volume.attachment.attached_node();
+        let same_node = to.at.node == from.at.node;
         let helps = match reason {
             Reason::Relief => data.bytes > 0,
             Reason::Locality => attached == Some(to.at.node) && !same_node,
@@ -333,8 +337,11 @@ impl<'s> Search<'s> {
 
     /// Whether the replica may be in `to`, and is no worse off there by class, zone or group.
     fn is_as_suitable(&self, candidate: &Candidate<'_>, to: Location) -> bool {
-        let (state, volume, replica) = (self.targets.state, candidate.volume, candidate.replica);
-        let (from, own) = (replica.location(), Some(volume.volume));
+        let state = self.targets.state;
+        let volume = candidate.volume;
+        let replica = candidate.replica;
+        let from = replica.location();
+        let own = Some(volume.volume);
         let others = || volume.replicas.values().filter(|r| r.replica != replica.replica);
         let zone = |node| state.nodes.get(&node)?.zone.as_deref();
         let shares_zone =

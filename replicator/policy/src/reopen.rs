@@ -71,7 +71,8 @@ mod tests {
 
     /// Whether a disk that fails at this interval in seconds ends up permanently out of service.
     fn stays_out(interval: u64, out_of_space: bool) -> bool {
-        let (mut history, mut now) = (History::default(), Instant(0));
+        let mut history = History::default();
+        let mut now = Instant(0);
         for _ in 0..100 {
             history.closed(out_of_space, now);
             let backoff = history.backoff(out_of_space, now);

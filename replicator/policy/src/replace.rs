@@ -294,7 +294,8 @@ impl<'s> View<'s> {
         if self.attached_node().is_none() {
             return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
         }
-        let (volume, added) = (self.volume.volume, self.volume.added);
+        let volume = self.volume.volume;
+        let added = self.volume.added;
         Some(Action::Add { volume, added, to: self.missing(gone, targets)? })
     }
 
@@ -307,7 +308,8 @@ impl<'s> View<'s> {
         let Volume { volume, isr_version, .. } = *self.volume;
         let behind = |r: &&Replica| r.state == ReplicaState::Ready && !self.in_isr(r);
         self.replicas().filter(behind).find_map(|r| {
-            let (replica, empty) = (r.replica, targets.allocated(r)? == 0);
+            let replica = r.replica;
+            let empty = targets.allocated(r)? == 0;
             let obstacle = targets.obstacle(self.volume, r);
             let paused = obstacle.is_some();
             if paused
@@ -414,7 +416,8 @@ impl<'s> View<'s> {
 
     /// Chooses a surplus replica to remove, once the desired number are in sync.
     fn remove_surplus(self, staying: usize, targets: &Targets<'_>) -> Option<Action> {
-        let (volume, isr_version) = (self.volume.volume, self.volume.isr_version);
+        let volume = self.volume.volume;
+        let isr_version = self.volume.isr_version;
         let surplus = |r: &&Replica| !self.in_isr(r) && r.state != ReplicaState::Deleting;
         if let Some(Replica { replica, .. }) = self.replicas().find(surplus).copied() {
             return Some(Action::Remove { volume, replica, isr_version });
@@ -475,7 +478,8 @@ impl<'s> View<'s> {
             let pinned = self.volume.pinned
                 && self.volume.constraints.allows(&node.name, node.zone.as_deref());
             let to = self.replacement(staying, pinned, targets)?;
-            let (volume, added) = (self.volume.volume, self.volume.added);
+            let volume = self.volume.volume;
+            let added = self.volume.added;
             better(to).then_some(Action::Move { volume, added, from, to })
         })
     }

@@ -41,7 +41,9 @@ impl Cluster {
     }
 
     fn salvage(&mut self, from: &ReplicaInfo) -> Outcome {
-        let (isr_version, from, user) = (self.isr_version(), as_found(from), "ann".to_owned());
+        let isr_version = self.isr_version();
+        let from = as_found(from);
+        let user = "ann".to_owned();
         self.apply(Command::SalvageVolume { volume: VOLUME, isr_version, from, user })
     }
 
@@ -84,7 +86,8 @@ fn marks_prove_the_newest_replica_although_the_record_is_stale() {
 
 #[test]
 fn catalog_is_never_written_from_an_older_state_or_into_another_pool() {
-    let (mut cluster, present) = (Cluster::attached(&[1]), found(1, 1, &[1]));
+    let mut cluster = Cluster::attached(&[1]);
+    let present = found(1, 1, &[1]);
     let catalog = cluster.catalog(None, &present);
     cluster.done(Command::AbortSnapshot { snapshot: snapshot(9) });
     assert_eq!(cluster.catalog(Some(&catalog), &present).applied, catalog.applied + 1);
@@ -98,7 +101,8 @@ fn catalog_is_never_written_from_an_older_state_or_into_another_pool() {
 #[test]
 fn salvage_keeps_only_the_replicas_that_are_not_newer() {
     for (from, kept) in [(2, vec![2, 3]), (3, vec![3])] {
-        let (mut cluster, source) = (Cluster::attached(&[1, 2, 3]), found(from, 1, &[1, 2, 3]));
+        let mut cluster = Cluster::attached(&[1, 2, 3]);
+        let source = found(from, 1, &[1, 2, 3]);
         cluster.leaves(3);
         cluster.leaves(2);
         assert_eq!(cluster.salvage(&source), Err(Refused::NeedsNoSalvage { volume: VOLUME }));
@@ -128,7 +132,8 @@ fn older_image_of_the_only_replica_can_be_salvaged() {
 
 #[test]
 fn replaced_replica_is_not_deleted_while_it_is_all_that_is_left() {
-    let (mut cluster, stale) = (Cluster::attached(&[1, 2]), found(2, 1, &[1, 2]));
+    let mut cluster = Cluster::attached(&[1, 2]);
+    let stale = found(2, 1, &[1, 2]);
     cluster.leaves(2);
     let isr_version = cluster.isr_version();
     cluster.done(Command::RemoveReplica { volume: VOLUME, replica: replica(2), isr_version });

@@ -154,7 +154,8 @@ impl<'s> Targets<'s> {
     /// # Errors
     /// [`Refusal`], with the reason for each node.
     pub fn place(&self, request: Request, data: Option<Data>) -> Result<Vec<Location>, Refusal> {
-        let (free, broken_paths) = (capacity::free(self.pools), self.broken.clone());
+        let free = capacity::free(self.pools);
+        let broken_paths = self.broken.clone();
         self.compared.set(self.compared() + free.len());
         let mut request = Request { free, broken_paths, ..request };
         let mut obstacles = Vec::new();
@@ -314,7 +315,8 @@ impl<'s> Targets<'s> {
         let mut replicas = volume.replicas.values().filter(|r| !self.state.is_unavailable(r));
         let (at, obstacle) =
             replicas.find_map(|r| Some((r.location(), self.obstacle(volume, r)?)))?;
-        let (code, why) = (obstacle.code(), self.describe(at, obstacle));
+        let code = obstacle.code();
+        let why = self.describe(at, obstacle);
         let reason = code.tag(format!(
             "copying {source} was aborted, and the incomplete volume {:?} was deleted ({why})",
             volume.name,
@@ -335,7 +337,8 @@ impl<'s> Targets<'s> {
             }
             Obstacle::Space(Shortage { needed, free, reserved, margin }) => {
                 let needed = if needed == 0 { "more space".into() } else { format_size(needed) };
-                let (free, margin) = (format_size(free), format_size(margin));
+                let free = format_size(free);
+                let margin = format_size(margin);
                 let mut text = format!(
                     "{pool}: needs {needed}, has {free} free, keeps {margin} for volumes in use"
                 );

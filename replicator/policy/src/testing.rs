@@ -78,7 +78,9 @@ impl Cluster {
 
     /// Takes the replica on `node` out of the ISR of the first attachment.
     pub(crate) fn leaves(&mut self, node: u64) {
-        let (epoch, isr_version, remove) = (Epoch(1), self.isr_version(), vec![replica(node)]);
+        let epoch = Epoch(1);
+        let isr_version = self.isr_version();
+        let remove = vec![replica(node)];
         self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     }
 
@@ -166,7 +168,8 @@ impl Cluster {
     /// Attaches [`VOLUME`] to `node` with all its replicas; returns the epoch.
     pub(crate) fn attach(&mut self, node: u64) -> Epoch {
         let record = &self.state.volumes[&VOLUME];
-        let (expected_epoch, isr_version) = (record.epoch, record.isr_version);
+        let expected_epoch = record.epoch;
+        let isr_version = record.isr_version;
         let isr = record.isr.iter().map(|id| self.as_in_sync(*id)).collect();
         let node = NodeId(node);
         self.done(Command::BeginAttach {
@@ -184,13 +187,15 @@ impl Cluster {
     }
 
     pub(crate) fn shrink(&mut self, node: u64) {
-        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
+        let epoch = self.state.volumes[&VOLUME].epoch;
+        let isr_version = self.isr_version();
         let remove = vec![replica(node)];
         self.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     }
 
     pub(crate) fn grow(&mut self, node: u64) {
-        let (epoch, isr_version) = (self.state.volumes[&VOLUME].epoch, self.isr_version());
+        let epoch = self.state.volumes[&VOLUME].epoch;
+        let isr_version = self.isr_version();
         let add = self.as_in_sync(replica(node));
         self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add });
     }

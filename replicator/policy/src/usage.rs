@@ -114,7 +114,8 @@ impl Reporter {
             .filter(|new| *new != self.pools)
             .map(|new| core::mem::replace(&mut self.pools, new));
         self.version += u64::from(before.is_some());
-        let (before, none) = (base.and(before).unwrap_or_default(), Pool::default());
+        let before = base.and(before).unwrap_or_default();
+        let none = Pool::default();
         let report = |(id, new): (&PoolId, &Pool)| {
             let old = before.get(id).unwrap_or(&none);
             let report = PoolReport {
@@ -166,9 +167,12 @@ mod tests {
 
     #[test]
     fn accepted_report_is_exact_despite_losses_duplicates_and_new_leaders() {
-        let (mut rng, mut reporter) = (Rng::new(1), Reporter::default());
-        let (mut known, mut seen, mut delayed, mut refused) =
-            (None, NodePools::new(), Vec::new(), false);
+        let mut rng = Rng::new(1);
+        let mut reporter = Reporter::default();
+        let mut known = None;
+        let mut seen = NodePools::new();
+        let mut delayed = Vec::new();
+        let mut refused = false;
         for _ in 0..10_000 {
             let actual: NodePools = (0..rng.below(3))
                 .map(|n| (pool(n), usage(rng.below(4), |_| rng.below(2))))

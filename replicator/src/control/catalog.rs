@@ -26,7 +26,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Writes the catalog whenever its content changes, forever.
 pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
-    let (mut last_error, mut recheck) = (None, Instant::now());
+    let mut last_error = None;
+    let mut recheck = Instant::now();
     loop {
         applied.borrow_and_update();
         let begun = Instant::now();
@@ -83,12 +84,14 @@ pub(super) async fn store_all(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), 
 }
 
 async fn refresh(node: &Arc<Node>, disk: &Arc<Disk>, complete: bool) -> Result<(), Status> {
-    let (node, disk) = (Arc::clone(node), Arc::clone(disk));
+    let node = Arc::clone(node);
+    let disk = Arc::clone(disk);
     // Spawned, so that a cancelled call does not release the lock while its write is in flight.
     let written = tokio::spawn(async move {
         let mut known = disk.catalog.lock().await;
         let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        let (opened, at) = ((pool, disk.view().boot), node.location(pool));
+        let opened = (pool, disk.view().boot);
+        let at = node.location(pool);
         let mut amended = None;
         if let Some((_, catalog)) = known.take().filter(|(of, _)| *of == opened) {
             amended = append(&node.meta.state(), &disk, at, catalog).await;
@@ -179,7 +182,8 @@ pub(super) async fn sync_pools_of(node: &Arc<Node>, volume: VolumeId) -> Result<
     let mut calls = JoinSet::new();
     let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
     for (at, pool) in in_sync.filter(|it| !state.is_unavailable(it)).map(|it| (it.node, it.pool)) {
-        let (node, applied) = (Arc::clone(node), state.applied);
+        let node = Arc::clone(node);
+        let applied = state.applied;
         calls.spawn(async move {
             if at == node.config.node {
                 return store_at(&node, pool, applied).await;

@@ -53,8 +53,8 @@ pub(super) async fn gather(config: &Config) -> Diagnostics {
     let ours = |line: &&str| {
         ["/dev/loop", "/dev/nbd", "/dev/ublkb"].iter().any(|ours| line.starts_with(ours))
     };
-    let (kernel, mounts) =
-        (read("/proc/sys/kernel/osrelease").await, read("/proc/self/mounts").await);
+    let kernel = read("/proc/sys/kernel/osrelease").await;
+    let mounts = read("/proc/self/mounts").await;
     Diagnostics {
         version: metadata::RELEASE.to_owned(),
         kernel: kernel.trim().to_owned(),

@@ -19,7 +19,8 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut applied = node.meta.watch();
     loop {
         while let Ok(Ok(())) = timeout(QUIET_TIME, applied.changed()).await {}
-        let (state, began) = (node.meta.state(), Instant::now());
+        let state = node.meta.state();
+        let began = Instant::now();
         node.digest.send_replace(spawn_blocking(move || Digest::of(&state)).await.ok());
         sleep(began.elapsed() * PAUSE_FACTOR).await;
         if applied.changed().await.is_err() {

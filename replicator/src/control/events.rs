@@ -37,7 +37,8 @@ struct Log {
 impl Events {
     #[must_use]
     pub fn new(node: NodeId) -> Self {
-        let (log, notices) = (Arc::default(), Notices::default());
+        let log = Arc::default();
+        let notices = Notices::default();
         Self { node, log, notices, grown: watch::Sender::new(0) }
     }
 
@@ -121,7 +122,8 @@ impl Events {
     /// Publishes a notice, which the caller has validated; see `Report` in control.proto.
     pub fn report(&self, notice: api::Notice) {
         if self.notices.add(notice.clone(), SystemTime::now()) {
-            let (now, volume) = (hostio::clock::unix_ms(), notice.volume_id.parse().ok());
+            let now = hostio::clock::unix_ms();
+            let volume = notice.volume_id.parse().ok();
             let event = self.local_event(now, EventKind::Notice, volume, None, &notice.message);
             self.push_local(api::Event { reason: notice.reason, ..event });
         }

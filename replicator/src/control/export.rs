@@ -42,7 +42,8 @@ impl Export<'_> {
         self.node.proposer.propose(action, COMMAND_TIMEOUT).await?;
         self.announce(record.size).await?;
         let cipher = self.key.as_ref().map(SectorCipher::new);
-        let (mut unlisted, mut data_bytes) = (Some(0), 0);
+        let mut unlisted = Some(0);
+        let mut data_bytes = 0;
         while let Some(first) = unlisted {
             let (regions, next) = reader.regions(None, first).await?;
             for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {

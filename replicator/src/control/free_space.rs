@@ -28,7 +28,8 @@ impl FreeSpace {
     /// Runs forever.
     pub(super) async fn watch(self, config: Config, events: Events) {
         let measure = move || {
-            let (directory, reserve) = (&config.data_dir, config.reserve());
+            let directory = &config.data_dir;
+            let reserve = config.reserve();
             if let Err(error) = reserve.fill() {
                 tracing::debug!(%error, "cannot fill the reserve of the Raft log");
             }

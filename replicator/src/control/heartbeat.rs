@@ -71,17 +71,20 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut due = Instant::now();
     // Log only when the result changes, not for every heartbeat.
     let mut delivered = None;
-    let (mut meter, mut reporter, mut space_version) =
-        (Meter::default(), Reporter::default(), None);
+    let mut meter = Meter::default();
+    let mut reporter = Reporter::default();
+    let mut space_version = None;
     loop {
         sleep_until(due).await;
         due = Instant::now() + until_next(HEARTBEAT_INTERVAL);
         if node.meta.is_suspended() {
             continue;
         }
-        let (usage, leads) = (reporter.report(meter.measure(&node).await), node.proposer.leads());
+        let usage = reporter.report(meter.measure(&node).await);
+        let leads = node.proposer.leads();
         let answer = if leads {
-            let (table, here) = (&node.heartbeats, node.config.node);
+            let table = &node.heartbeats;
+            let here = node.config.node;
             let usage_accepted = table.record(node.info(), usage, &node.broken_paths.borrow());
             table.note_failed(here, node.attachments.failed());
             table.record_jobs(jobs::Reporter::Node(here), job_reports::parse(&node.jobs.current()));

@@ -53,7 +53,8 @@ impl Heartbeats {
 
     /// Records a heartbeat. Returns whether its `usage` was accepted.
     pub fn record(&self, info: NodeInfo, usage: Report, broken: &[BrokenPath]) -> bool {
-        let (node, mut table) = (info.node, self.inner());
+        let node = info.node;
+        let mut table = self.inner();
         table.record_broken_paths(node, broken.iter().map(|path| NodeId(path.node)));
         if table.record(info, usage, hostio::clock::boottime()) {
             self.node_changed.notify_one();

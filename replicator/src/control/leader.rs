@@ -274,7 +274,8 @@ async fn seal(node: &Node, volume: VolumeId, epoch: Epoch, candidates: Vec<Candi
         })
         .collect();
     while let Some((candidate, sealed)) = attempts.next().await {
-        let (replica, at) = (candidate.replica, candidate.node);
+        let replica = candidate.replica;
+        let at = candidate.node;
         match sealed {
             Ok(Ok(_)) => {
                 tracing::info!(%volume, %epoch, %replica, node = %at, "sealed");

@@ -321,8 +321,8 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
     tasks.spawn(attach::release_dead(Arc::clone(&node)));
     let (resuming, _) = watch::channel(());
     for resumption in resumptions {
-        let (resume, running) =
-            (attach::resume(Arc::clone(&node), resumption), resuming.subscribe());
+        let resume = attach::resume(Arc::clone(&node), resumption);
+        let running = resuming.subscribe();
         tasks.spawn(async move {
             resume.await;
             drop(running);

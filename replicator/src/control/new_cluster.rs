@@ -12,7 +12,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Does nothing unless the cluster's first event happens while this daemon runs.
 pub(super) async fn finalize(node: Arc<Node>) {
-    let (started, mut applied) = (Instant::now(), node.meta.watch());
+    let started = Instant::now();
+    let mut applied = node.meta.watch();
     drop(applied.wait_for(|_| node.meta.state().last_event > 0).await);
     let first = node.meta.state().events.get(&1).map(|it| Duration::from_millis(it.unix_ms));
     let age = first.and_then(|first| hostio::clock::unix_time().checked_sub(first));

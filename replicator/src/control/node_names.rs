@@ -79,7 +79,8 @@ where
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let (answer, meta) = (self.inner.call(request), self.meta.clone());
+        let answer = self.inner.call(request);
+        let meta = self.meta.clone();
         Box::pin(async move {
             let answer = answer.await?;
             // A unary call carries its error in the headers.
@@ -104,7 +105,8 @@ mod tests {
     fn node_ids_are_replaced_with_names() {
         let mut state = State::default();
         for (node, name) in [(1, "n3"), (12, "db-12")] {
-            let (name, control_address) = (name.to_owned(), format!("10.0.0.{node}:7420"));
+            let name = name.to_owned();
+            let control_address = format!("10.0.0.{node}:7420");
             let add = Command::AddNode { node: NodeId(node), name, control_address };
             assert!(state.apply(node, 1, 0, &add).outcome.is_ok());
         }

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn duplicates_are_dropped_for_ten_minutes_and_the_list_is_bounded() {
-        let (notices, start) = (Notices::default(), UNIX_EPOCH + Duration::from_secs(1000));
+        let notices = Notices::default();
+        let start = UNIX_EPOCH + Duration::from_secs(1000);
         assert!(notices.add(notice("a"), start));
         assert!(!notices.add(notice("a"), start + RETENTION / 2));
         assert!(notices.add(notice("b"), start + RETENTION / 2));

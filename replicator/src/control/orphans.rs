@@ -108,7 +108,8 @@ pub(super) async fn adopt(
     let disk = &locate(node, &request.id).await?;
     let _operation = disk.orphan_operation.lock().await;
     let orphan = get(node, disk, &request.id).await?;
-    let (state, name) = (node.meta.state(), Some(request.name).filter(|name| !name.is_empty()));
+    let state = node.meta.state();
+    let name = Some(request.name).filter(|name| !name.is_empty());
     let (name, command) = if let Some(snapshot) = orphan.snapshot {
         let parse = |id: &String| id.parse().map_err(|_| invalid("replica_ids", id, "UUIDs"));
         let replicas = request.replica_ids.iter().map(parse).collect::<Result<_, _>>()?;
@@ -135,7 +136,8 @@ pub(super) async fn adopt(
     if let Command::AdoptReplica(adoption) = &command {
         // If the adoption is interrupted, the catalog must describe the replica under its new id.
         catalog::store_all(node, disk).await?;
-        let (replica, volume) = (adoption.found.replica, adoption.volume);
+        let replica = adoption.found.replica;
+        let volume = adoption.volume;
         let done = disk.data.admin(Admin::ReassignReplica { replica, volume }).await;
         done.map_err(|error| data_status("reassigning the replica", &error))?;
     }
@@ -154,7 +156,8 @@ pub(super) async fn delete(
     let _operation = disk.orphan_operation.lock().await;
     let orphan = get(node, disk, id).await?;
     record(node, format!("{user} requested to delete {}", named(&orphan))).await?;
-    let (volume, replica) = (orphan.replica.volume, orphan.replica.replica);
+    let volume = orphan.replica.volume;
+    let replica = orphan.replica.replica;
     if let Some(snapshot) = orphan.snapshot {
         let command = Command::DeleteOrphanSnapshot { volume, snapshot };
         proposer.propose(command, COMMAND_TIMEOUT).await?;
@@ -183,7 +186,8 @@ fn named(orphan: &Orphan) -> String {
 }
 
 fn describe(orphan: &Orphan) -> api::Orphan {
-    let (found, entry) = (&orphan.replica, orphan.entry.as_ref());
+    let found = &orphan.replica;
+    let entry = orphan.entry.as_ref();
     let snapshot = orphan.snapshot.map(|id| orphan.snapshot_record(id));
     api::Orphan {
         id: orphan.id(),

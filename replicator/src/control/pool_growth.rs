@@ -13,7 +13,9 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// Follows the size of the disk, forever.
 pub(super) async fn run(node: &Node, disk: &Disk) {
     // The last measurement, and the one to which the open pool has been expanded.
-    let (mut last, mut done, mut view) = (None, None, disk.watch());
+    let mut last = None;
+    let mut done = None;
+    let mut view = disk.watch();
     loop {
         tokio::time::sleep(until_next(INTERVAL)).await;
         if view.has_changed().unwrap_or(false) {

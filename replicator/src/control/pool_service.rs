@@ -112,7 +112,8 @@ async fn add(node: Arc<Node>, request: AddPoolRequest) -> Result<api::Pool, Stat
     // An unused pool would make a node that has lost its Raft log look new (R32).
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let configured = check_unused(&node, path.as_ref()).await?;
-    let (path, cluster) = (stable_name(path.as_ref()), node.config.cluster);
+    let path = stable_name(path.as_ref());
+    let cluster = node.config.cluster;
 
     let device = path.clone();
     let id = blocking(move || {
@@ -158,7 +159,8 @@ async fn add(node: Arc<Node>, request: AddPoolRequest) -> Result<api::Pool, Stat
 
 /// Refuses a device that this node uses. Returns its disk if it is configured but has no pool.
 async fn check_unused(node: &Node, path: &Path) -> Result<Option<Arc<Disk>>, Status> {
-    let (name, shown) = (&node.config.name, path.display());
+    let name = &node.config.name;
+    let shown = path.display();
     for volume in node.attachments.volumes() {
         if attach::describe(node, volume)
             .await

@@ -19,7 +19,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the tasks of every disk for as long as it is in the set.
 pub(super) async fn run(node: Arc<Node>) {
-    let (mut list, mut known, mut tasks) = (node.disks.watch(), Vec::new(), JoinSet::new());
+    let mut list = node.disks.watch();
+    let mut known = Vec::new();
+    let mut tasks = JoinSet::new();
     loop {
         let disks = list.borrow_and_update().clone();
         for disk in disks.iter().filter(|disk| !known.iter().any(|it| Arc::ptr_eq(it, disk))) {
@@ -52,7 +54,8 @@ async fn serve(node: Arc<Node>, disk: Arc<Disk>) {
 
 /// Looks for the pools that only the record names, and drops those that are no longer wanted.
 pub(super) async fn follow_record(node: Arc<Node>) {
-    let (mut applied, mut sought) = (node.meta.watch(), BTreeSet::new());
+    let mut applied = node.meta.watch();
+    let mut sought = BTreeSet::new();
     loop {
         applied.borrow_and_update();
         let change = node.pool_changes.lock().await;
@@ -93,7 +96,8 @@ pub(super) async fn remove(
     pool: PoolId,
     disk: Option<Arc<Disk>>,
 ) -> Result<(), Status> {
-    let (at, mut applied) = (node.location(pool), node.meta.watch());
+    let at = node.location(pool);
+    let mut applied = node.meta.watch();
     node.proposer.propose(Command::RemovePool { at }, COMMAND_TIMEOUT).await?;
     node.disks.set_removed(pool, true);
     let dropped = applied.wait_for(|_| node.meta.state().pool(at).is_none());

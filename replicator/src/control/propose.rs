@@ -269,7 +269,8 @@ mod tests {
         let dir = tempfile::TempDir::new().unwrap();
         let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
         let first = member(&before);
-        let (node, address) = (NodeId(2), "127.0.0.1:1".to_owned());
+        let node = NodeId(2);
+        let address = "127.0.0.1:1".to_owned();
         let add = Command::AddNode { node, name: "two".into(), control_address: address };
         first.propose(add, Duration::from_secs(120)).await.unwrap();
         let copied = std::process::Command::new("cp").arg("-r").args([&before, &after]).status();

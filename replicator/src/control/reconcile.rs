@@ -26,7 +26,8 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
     let mut steps = Steps::new();
     let mut view = disk.watch();
-    let (mut last, mut recheck) = (None, Instant::now());
+    let mut last = None;
+    let mut recheck = Instant::now();
     loop {
         applied.borrow_and_update();
         // List the pool after reading the state, so that it shows every snapshot and seal that the
@@ -46,7 +47,8 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
             unfinished: tasks.iter().map(|task| task.replica()).collect(),
         });
         for task in tasks {
-            let (node, disk) = (Arc::clone(node), Arc::clone(disk));
+            let node = Arc::clone(node);
+            let disk = Arc::clone(disk);
             steps.begin(task.replica(), Pace::Fast, move || async move {
                 carry_out(&node, &disk, task).await
             });

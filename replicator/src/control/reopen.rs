@@ -23,7 +23,8 @@ pub(super) async fn run(node: &Node, disk: &Arc<Disk>) {
             // A failure closes the pool, which ends this loop.
             let _ = disk.data.admin(Admin::Probe).await;
         }
-        let (path, error) = (disk.path(), disk.view().error);
+        let path = disk.path();
+        let error = disk.view().error;
         let message = format!(
             "the pool {path} is closed, and is reopened as soon as its disk works: {error}"
         );

@@ -150,7 +150,8 @@ async fn plan(node: &Node, volume: VolumeId) -> Result<(SalvagePlan, FoundReplic
 
 /// The ids of the replicas on this node whose volumes need a salvage and could use them.
 pub(super) async fn candidates(node: &Node) -> Vec<String> {
-    let (state, present) = (node.meta.state(), present(node).await);
+    let state = node.meta.state();
+    let present = present(node).await;
     let usable = present.iter().filter(|found| {
         let record = state.volumes.get(&found.volume).filter(|record| !record.is_deleted());
         record.is_some_and(|record| !state.has_live_replica(record) && has_data_of(record, found))
@@ -160,7 +161,8 @@ pub(super) async fn candidates(node: &Node) -> Vec<String> {
 
 /// The replicas of this node that are in the pools which their records name.
 async fn present(node: &Node) -> Vec<ReplicaInfo> {
-    let (state, mut all) = (node.meta.state(), Vec::new());
+    let state = node.meta.state();
+    let mut all = Vec::new();
     for disk in node.disks.all() {
         let found = disk.data.replicas().await.unwrap_or_default();
         let pool =

@@ -229,7 +229,8 @@ impl Listener for TcpEndpoint {
         &self,
         (stream, address): Self::Incoming,
     ) -> impl Future<Output = io::Result<(Stream, Caller)>> + Send + 'static {
-        let (credentials, events) = (self.credentials.clone(), self.events.clone());
+        let credentials = self.credentials.clone();
+        let events = self.events.clone();
         async move {
             let Some(credentials) = credentials else {
                 return Ok((Stream::Left(stream), Caller::Unauthenticated));
@@ -298,8 +299,8 @@ pub(crate) fn accept<L: Listener>(listener: L) -> mpsc::Receiver<io::Result<Guar
             };
             match accept {
                 Ok(incoming) => {
-                    let (handshake, connections) =
-                        (listener.handshake(incoming), connections.clone());
+                    let handshake = listener.handshake(incoming);
+                    let connections = connections.clone();
                     let limit = Arc::clone(&limit);
                     handshakes.spawn(async move {
                         if let Ok(Ok(accepted_stream)) = timeout(HANDSHAKE_TIMEOUT, handshake).await

@@ -82,7 +82,8 @@ impl<'n> SnapshotReader<'n> {
             Err(status) if status.code() == Code::DataLoss => {}
             read => return Ok((read?, Vec::new())),
         }
-        let (mut data, mut unreadable) = (BufMut::zeroed(REGION as usize), Vec::new());
+        let mut data = BufMut::zeroed(REGION as usize);
+        let mut unreadable = Vec::new();
         let offsets = (offset..).step_by(BLOCK as usize);
         for (block, at) in data.as_mut_slice().chunks_mut(BLOCK as usize).zip(offsets) {
             match self.read(at, &[], BLOCK as u32).await {

@@ -18,7 +18,8 @@ pub(super) async fn describe(node: &Node, Entry { disk, pool }: &Entry) -> api::
     let Some(disk) = disk else {
         return api::Pool { state: api::PoolState::Missing.into(), ..recorded };
     };
-    let (stats, view) = (disk.data.pool().await.unwrap_or_default(), disk.view());
+    let stats = disk.data.pool().await.unwrap_or_default();
+    let view = disk.view();
     api::Pool {
         path: disk.path(),
         state: if stats.backing_full { api::PoolState::BackingFull } else { view.state() }.into(),
@@ -98,7 +99,8 @@ async fn pool(
 
 /// The parts of the GetStatistics response that come from the data threads and Raft.
 pub(super) async fn of(node: &Node) -> Result<api::Statistics, DataError> {
-    let (mut threads, mut pools) = (BTreeMap::new(), Vec::new());
+    let mut threads = BTreeMap::new();
+    let mut pools = Vec::new();
     for thread in node.data.threads() {
         threads.insert(thread.address(), thread.statistics().await?);
     }

@@ -118,7 +118,8 @@ impl Applied {
         watchdog: Watchdog,
         gate: Gate,
     ) -> (Self, Option<State>) {
-        let (dir, stuck) = (dir.to_path_buf(), Vec::new());
+        let dir = dir.to_path_buf();
+        let stuck = Vec::new();
         let mut applied =
             Self { dir, identity, watchdog, gate, worker: None, needs_replacement: false, stuck };
         applied.begin(false);
@@ -141,8 +142,11 @@ impl Applied {
         let queue = Arc::new(WorkQueue::default());
         let pulse = Arc::new(self.watchdog.watch("applied state", OnHang::Abandon));
         let (open, opened) = sync_channel(1);
-        let (dir, identity, gate) = (self.dir.clone(), self.identity, Gate::clone(&self.gate));
-        let (pending, beat) = (Arc::clone(&queue), Arc::clone(&pulse));
+        let dir = self.dir.clone();
+        let identity = self.identity;
+        let gate = Gate::clone(&self.gate);
+        let pending = Arc::clone(&queue);
+        let beat = Arc::clone(&pulse);
         let work = move || {
             beat.here();
             let db = if fresh {

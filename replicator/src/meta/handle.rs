@@ -144,7 +144,8 @@ impl MetaHandle {
     /// # Errors
     /// [`ProposeError`]; after `Timeout` the outcome is unknown.
     pub async fn reset(&self, state: State) -> Result<(), ProposeError> {
-        let (mut status, index) = (self.watch_status(), state.applied);
+        let mut status = self.watch_status();
+        let index = state.applied;
         self.send(Request::Step(Input::Reset(Box::new(state))))?;
         let done = status.wait_for(|status| status.suspended.is_none() && status.applied >= index);
         let done =

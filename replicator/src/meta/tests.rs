@@ -124,7 +124,8 @@ async fn commands_commit_while_sled_hangs() {
     watchdog.start(timeouts, |_, _, _| {}).unwrap();
     let hangs = Arc::new(AtomicBool::new(false));
     let (release, held) = std::sync::mpsc::channel::<()>();
-    let (held, hung) = (Mutex::new(held), Arc::clone(&hangs));
+    let held = Mutex::new(held);
+    let hung = Arc::clone(&hangs);
     let gate = move |call| {
         if call == Call::Write && !hung.swap(true, Ordering::Relaxed) {
             let _ = held.lock().unwrap().recv();
@@ -134,7 +135,8 @@ async fn commands_commit_while_sled_hangs() {
     let log = config.dir.join("raft.wal");
     let handle = thread::start_with(config, mpsc::channel(16).0, Arc::new(gate)).unwrap();
     handle.watch_status().wait_for(|status| status.role == Role::Leader).await.unwrap();
-    let (mut longest, mut last) = (0, 0);
+    let mut longest = 0;
+    let mut last = 0;
     while !hangs.load(Ordering::Relaxed) || last < 5000 {
         let some = (0..100).map(|_| handle.propose(register(1)));
         for done in futures::future::join_all(some).await {

@@ -61,7 +61,8 @@ impl View {
         let Some((mount, free)) = self.mount_of(path) else {
             return Outcome::Warning.of(name, format!("{shown} cannot be examined"));
         };
-        let (point, fs_type) = (mount.point.display(), &mount.fs_type);
+        let point = mount.point.display();
+        let fs_type = &mount.fs_type;
         let (outcome, detail) = if mount.read_only() {
             (Outcome::Missing, "a read-only filesystem; choose another directory".to_owned())
         } else if shared && !mount.shared {
@@ -83,7 +84,8 @@ impl View {
             return self.directory(NAME, configured, true);
         };
         let is_link = self.open(&configured.join("pods").join(pod_uid)).is_some();
-        let (configured, actual) = (configured.display(), actual.display());
+        let configured = configured.display();
+        let actual = actual.display();
         let next = format!("set the chart value kubeletDirectory={actual}");
         if is_link {
             let detail = format!(

@@ -155,7 +155,8 @@ impl Store {
     fn describe(&self, indices: impl Iterator<Item = ReplicaIndex>) -> Vec<ReplicaInfo> {
         let state = self.pool.state();
         let info = |index| {
-            let (replica, versions) = (state[index].attrs(), state.versions(index));
+            let replica = state[index].attrs();
+            let versions = state.versions(index);
             let bytes = |extents| u64::from(extents) * state.layout().extent_size;
             let usage = |version| {
                 let counts = versions.counts(version);
@@ -212,8 +213,10 @@ impl Store {
         snapshot: Option<SnapshotId>,
         offset: u64,
     ) -> Option<Option<BlockLocation>> {
-        let (state, index) = (self.pool.state(), self.pool.journal().find(replica)?);
-        let (replica, layout) = (&state[index], state.layout());
+        let state = self.pool.state();
+        let index = self.pool.journal().find(replica)?;
+        let replica = &state[index];
+        let layout = state.layout();
         let (version, _) = replica.version(snapshot).filter(|(_, size)| offset < *size)?;
         let region = layout.region_of(layout.logical_at(offset).0);
         let trusted = version.is_some() || replica.intent(region) <= replica.attrs().last_closed;

@@ -54,7 +54,8 @@ pub fn content_hash(key: EngineInstance, bytes: &[u8]) -> u128 {
         return crc32c(bytes).into();
     }
     let key = u128::from_le_bytes(*key.as_bytes());
-    let (low, high) = (key as u64, (key >> 64) as u64);
+    let low = key as u64;
+    let high = (key >> 64) as u64;
     let [low, high] = HighwayHasher::new(Key([low, high, low, high])).hash128(bytes);
     u128::from(high) << 64 | u128::from(low)
 }
@@ -99,7 +100,8 @@ mod tests {
 
     #[test]
     fn content_hash_distinguishes_pages_that_end_with_their_own_crc() {
-        let (first, second) = (page(1), page(2));
+        let first = page(1);
+        let second = page(2);
         assert_eq!(crc32c(&first), crc32c(&second), "a CRC cannot distinguish these pages");
         let key = EngineInstance::from_bytes([7; 16]);
         assert_ne!(content_hash(key, &first), content_hash(key, &second));

@@ -237,7 +237,8 @@ impl Assembly {
             self.feedback.markers += u64::from(self.signals.marker);
             return decode(&fields, self.empty.clone()).map(Some);
         }
-        let (start, after) = (u32_at(&self.header, 44) as usize, u32_at(&self.header, 48));
+        let start = u32_at(&self.header, 44) as usize;
+        let after = u32_at(&self.header, 48);
         let end = len.saturating_sub(after as usize);
         if end <= start {
             return Err(refuse(
@@ -296,7 +297,8 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
     if crc32c(&bytes[..60]) != u32_at(bytes, 60) {
         return Err(DecodeError::HeaderChecksum);
     }
-    let (oldest, newest) = (bytes[4], bytes[5]);
+    let oldest = bytes[4];
+    let newest = bytes[5];
     let version = newest.min(*VERSIONS.end());
     if version < oldest.max(*VERSIONS.start()) {
         return Err(DecodeError::Version { oldest, newest });

@@ -59,8 +59,10 @@ async fn run(
     let layout = &running.site.layout;
     plan.hardware.shape_disks(layout)?;
     let counters = || anyhow::Ok::<Counters>(disk::status(layout, 2)?.counters);
-    let (cpu, writer) = (CpuMeter::of(layout)?, Writer::open(&running.device, BLOCK)?);
-    let (before, mut writes) = (counters()?, 0.0);
+    let cpu = CpuMeter::of(layout)?;
+    let writer = Writer::open(&running.device, BLOCK)?;
+    let before = counters()?;
+    let mut writes = 0.0;
     for _ in 0..plan.rounds {
         let write = |_| writer.write(fastrand::u64(..SPREAD / REGION) * REGION);
         let sample = cpu.during(async { Ok(direct::repeat(TURN, write)?) }).await?;

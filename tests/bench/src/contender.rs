@@ -201,7 +201,8 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
     };
     let up = Lab::up(&plan).await;
     let site = Lab::open(dir).map(|lab| Site { layout: lab.layout, _guard: guard });
-    let (lab, site) = (up?, site?);
+    let lab = up?;
+    let site = site?;
     setup.hardware.shape_links(&site.layout)?;
     let request = CreateVolumeRequest {
         name: "bench".into(),
@@ -232,7 +233,8 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
 }
 
 fn other(contender: Contender, site: Site, setup: Setup) -> Result<Running> {
-    let (layout, size) = (&site.layout, setup.size);
+    let layout = &site.layout;
+    let size = setup.size;
     net::create_hub(layout)?;
     for node in 1..=NODES {
         net::create_node(layout, node)?;

@@ -17,7 +17,8 @@ pub struct CpuMeter {
 impl CpuMeter {
     /// Covers the processes that are now running on the lab's nodes.
     pub fn of(layout: &Layout) -> Result<Self> {
-        let (mut cpu, mut node) = (Self { pids: BTreeSet::new() }, 1);
+        let mut cpu = Self { pids: BTreeSet::new() };
+        let mut node = 1;
         while Layout::namespace_path(&layout.namespace(node)).exists() {
             cpu.add(layout, node)?;
             node += 1;

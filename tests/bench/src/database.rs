@@ -114,7 +114,8 @@ impl Database {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             before.await?;
-            let (first, begun) = (transactions().await?, Instant::now());
+            let first = transactions().await?;
+            let begun = Instant::now();
             work.await?;
             let operations = (transactions().await? - first) as f64;
             Ok(Measurement { operations, seconds: begun.elapsed().as_secs_f64(), tail: None })

@@ -35,7 +35,8 @@ impl Writer {
 
 /// Repeats `operation` for `time`. Its argument counts from zero.
 pub fn repeat(time: Duration, mut operation: impl FnMut(u64) -> Result<()>) -> Result<Measurement> {
-    let (begun, mut count) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut count = 0;
     while begun.elapsed() < time {
         operation(count)?;
         count += 1;

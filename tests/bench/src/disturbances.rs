@@ -44,8 +44,11 @@ pub async fn measure(plan: &Plan, results: &mut Results) {
 async fn take_turn(contender: Contender, plan: &Plan, results: &mut Results) -> Result<()> {
     let setup = Setup { snapshots: true, ..Setup::new(plan.size, plan.hardware) };
     let running = contender::start(contender, &plan.dir_of(0), setup).await?;
-    let (layout, device, volume) = (&running.site.layout, &running.device, running.volume.as_ref());
-    let (cpu, column) = (CpuMeter::of(layout)?, Column::of(contender));
+    let layout = &running.site.layout;
+    let device = &running.device;
+    let volume = running.volume.as_ref();
+    let cpu = CpuMeter::of(layout)?;
+    let column = Column::of(contender);
     let mut turn = Turn { plan, layout, cpu, column, results };
     // A resync within the first era has to compare everything that this writes.
     fio::verify(&Disk::Path(device.clone()), plan.size)?;
@@ -106,7 +109,8 @@ impl Turn<'_> {
         let Some(last) = resyncs.and_then(|mut resyncs| resyncs.rounds.pop()) else {
             return Ok(());
         };
-        let (resync, time) = (self.results.resynced, Duration::from_secs_f64(last.seconds));
+        let resync = self.results.resynced;
+        let time = Duration::from_secs_f64(last.seconds);
         let [source, target] = [1, 2].map(|node| self.layout.pool_file(node));
 
         let scratch = lab::pool::preallocate(self.layout, 3, resync.copied.max(1))?;
@@ -116,7 +120,8 @@ impl Turn<'_> {
     }
 
     async fn snapshots(&mut self, device: &Path, volume: Option<&Volume>) -> Result<()> {
-        let (plan, layout) = (self.plan, self.layout);
+        let plan = self.plan;
+        let layout = self.layout;
         let write = || fio::scattered(device, plan.size, &layout.dir);
         let scattered = async || write();
         let pools = [1, 2].map(|node| layout.pool_file(node));

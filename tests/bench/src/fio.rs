@@ -30,7 +30,8 @@ pub fn verify(disk: &Disk, bytes: u64) -> Result<()> {
     {
         let check = "--verify=crc32c --verify_fatal=1 --verify_state_save=0 --end_fsync=1";
         let job = fio(disk, &format!("{work} --size={bytes} {check}"))?;
-        let (read, written) = (&job["read"]["io_bytes"], &job["write"]["io_bytes"]);
+        let read = &job["read"]["io_bytes"];
+        let written = &job["write"]["io_bytes"];
         ensure!(read == written && *read != 0, "fio wrote {written} bytes and verified {read}");
     }
     Ok(())
@@ -77,7 +78,8 @@ fn fio(disk: &Disk, options: &str) -> Result<Value> {
 }
 
 fn done(job: &Value) -> Result<Measurement> {
-    let (read, write) = (&job["read"], &job["write"]);
+    let read = &job["read"];
+    let write = &job["write"];
     let number = |value: &Value| value.as_f64().context("a value is missing from fio's report");
     let percentiles = &write["clat_ns"]["percentile"];
     let percentiles = percentiles["99.000000"].as_f64().zip(percentiles["50.000000"].as_f64());

@@ -136,7 +136,8 @@ async fn main() -> Result<()> {
     if let Some((mount, replicas)) = arguments.serve.split_first() {
         return floor::serve(mount, replicas, arguments.only.contains(&Contender::FloorTcp));
     }
-    let (mut profiles, begun) = (BTreeMap::new(), Instant::now());
+    let mut profiles = BTreeMap::new();
+    let begun = Instant::now();
     for &hardware in arguments.profiles() {
         eprintln!("profile {}", hardware.name());
         profiles.insert(hardware, measure(&arguments.plan(hardware)).await);

@@ -24,7 +24,8 @@ impl Mirror {
     pub fn start(file: &PoolFile, owner: u32, ring: &mut Ring) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         let stream = TcpStream::connect(listener.local_addr()?)?;
-        let (far, file) = (listener.accept()?.0, File::from(file.fd().try_clone()?));
+        let far = listener.accept()?.0;
+        let file = File::from(file.fd().try_clone()?);
         stream.set_nodelay(true)?;
         far.set_nodelay(true)?;
         std::thread::spawn(move || serve(&far, &file));
@@ -56,7 +57,8 @@ impl Mirror {
     }
 
     fn receive(&self, ring: &mut Ring) {
-        let (fd, buf) = (Fd::clone(&self.fd), BufMut::with_len(1));
+        let fd = Fd::clone(&self.fd);
+        let buf = BufMut::with_len(1);
         ring.submit(self.token, Op::Recv { fd, buf, start: 0, all: false });
     }
 }

@@ -15,7 +15,8 @@ pub fn write(profiles: &BTreeMap<Hardware, Results>, setup: &Value, dir: &Path) 
     fs::create_dir_all(dir)?;
     let mut text =
         "Holdfast runs with its default, write-back. The baseline is write-through.\n".to_owned();
-    let (mut figures, mut goals) = (BTreeMap::new(), Vec::new());
+    let mut figures = BTreeMap::new();
+    let mut goals = Vec::new();
     for (hardware, results) in profiles {
         let profile = hardware.name();
         text += &format!("\n## {profile}\n\n{}", markdown(*hardware, results));
@@ -103,8 +104,9 @@ fn chart(results: &Results) -> String {
         panels.len().div_ceil(ACROSS) * height + 2 * LINE
     );
     for (at, (row, bars)) in panels.iter().enumerate() {
-        let (x, y, title) =
-            (at % ACROSS * PANEL + 95, at / ACROSS * height + 3 * LINE, row.title());
+        let x = at % ACROSS * PANEL + 95;
+        let y = at / ACROSS * height + 3 * LINE;
+        let title = row.title();
         svg +=
             &format!("<g transform='translate({x} {y})'><text font-weight='bold'>{title}</text>\n");
         let scale = BAR / bars.iter().map(|(_, stats)| stats.max).fold(1.0, f64::max);
@@ -119,7 +121,9 @@ fn chart(results: &Results) -> String {
                 _ => "#56a4e0",
             };
             let [bar, min, max] = [stats.rate, stats.min, stats.max].map(|rate| rate * scale);
-            let (y, name, rate) = (line * LINE, column.name(), stats.rate);
+            let y = line * LINE;
+            let name = column.name();
+            let rate = stats.rate;
             svg += &format!(
                 "<g transform='translate(0 {y})'><text x='-5' text-anchor='end'>{name}</text>\
                  <rect y='-10' width='{bar:.0}' height='12' fill='{colour}'/>\

@@ -39,7 +39,9 @@ pub fn run([source, target, scratch]: [&Path; 3], resync: Resynced, time: Durati
 /// Applies `step` to the first `bytes` of a file, spread evenly over `time`.
 fn evenly(path: &Path, bytes: u64, time: Duration, step: Step<'_>) -> Result<()> {
     let file = File::options().read(true).write(true).custom_flags(libc::O_DIRECT).open(path)?;
-    let (mut buf, steps, begun) = (BufMut::zeroed(STEP as usize), bytes / STEP, Instant::now());
+    let mut buf = BufMut::zeroed(STEP as usize);
+    let steps = bytes / STEP;
+    let begun = Instant::now();
     for n in 0..steps {
         step(&file, &mut buf, n * STEP)?;
         let due = time.mul_f64((n + 1) as f64 / steps as f64);

@@ -35,7 +35,8 @@ fn count(name: &str, done: Measurement, goal: f64) -> Goal {
 pub async fn measure() -> Result<Vec<Goal>> {
     let setup = Setup::new(VOLUME_BYTES, Hardware::Local);
     let running = contender::start(Contender::Repl2, Path::new(DIRECTORY), setup).await?;
-    let (layout, device) = (&running.site.layout, running.device.as_path());
+    let layout = &running.site.layout;
+    let device = running.device.as_path();
     let database = Database::on(layout, device).await?;
     // The first change of each page writes all of it to the log.
     database.timed(BUSY, WARM_UP).await?;
@@ -72,8 +73,8 @@ async fn blank_check(lab: &Lab) -> Result<Measurement> {
         preferred_nodes: vec![3],
         ..CreateVolumeRequest::default()
     };
-    let (id, client) =
-        (lab.client(1)?.create_volume(request).await?.volume_id, lab.local_client(1)?);
+    let id = lab.client(1)?.create_volume(request).await?.volume_id;
+    let client = lab.local_client(1)?;
     client.attach_volume(&id, "").await?;
     let begun = Instant::now();
     ensure!(client.is_empty(&id).await?, "a new volume is not blank");

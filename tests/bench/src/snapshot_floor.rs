@@ -25,7 +25,8 @@ pub fn beside<T>(device: &Path, pools: &[PathBuf], work: impl FnOnce() -> Result
     let stat = &Path::new("/sys/block").join(name).join("stat");
     let ended = &AtomicBool::new(false);
     let sync = |pool: &PathBuf| {
-        let (pool, mut synced) = (File::open(pool)?, writes(stat)?);
+        let pool = File::open(pool)?;
+        let mut synced = writes(stat)?;
         while !ended.load(Relaxed) {
             std::thread::sleep(POLL_INTERVAL);
             let writes = writes(stat)?;

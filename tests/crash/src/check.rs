@@ -75,7 +75,8 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
         let Some(volume) = model.volumes.iter().find(|v| replica(v.n) == info.replica) else {
             return Err(format!("replica {} was never created", info.replica));
         };
-        let (n, sealed) = (volume.n, info.sealed);
+        let n = volume.n;
+        let sealed = info.sealed;
         ensure!(sealed.0 >= volume.sealed_epoch, "volume {n} forgot its seal: {sealed}");
         ensure!(
             sealed.0 <= volume.epoch,
@@ -88,7 +89,9 @@ pub fn check(image: &mut Image<'_>, model: &Model, how: CheckOptions) -> Result<
     opened.wait_for_leases();
     let mut seen = Vec::new();
     for (volume, session, seq, found) in seals {
-        let (n, sealed, snapshots) = (volume.n, found.sealed, found.snapshots.clone());
+        let n = volume.n;
+        let sealed = found.sealed;
+        let snapshots = found.snapshots.clone();
         let info = match opened.replies.remove(&(session, seq)) {
             Some(Reply::Sealed(info)) => info,
             other => return Err(format!("volume {n} does not seal: {other:?}")),
@@ -249,7 +252,8 @@ fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<()
             let at = rng.index(after.len());
             let new = [u64::MAX; SECTORS];
             let data = Buf::copy_of(&block_bytes(*origin, at as u64, &new));
-            let (offset, crc) = (at as u64 * BLOCK, crc32c(data.as_slice()));
+            let offset = at as u64 * BLOCK;
+            let crc = crc32c(data.as_slice());
             let seq = opened.send(session, Request::Write { offset, data, crc, era: Era(1) });
             opened.finish();
             match opened.replies.remove(&(session, seq)) {

@@ -52,8 +52,10 @@ impl Work {
         let (snapshot, mut blocks) = self.any_snapshot(at)?;
         let (n, op) = self.creating()?;
         blocks.resize_with(blocks.len() + self.rng.index(2) * 20, Block::default);
-        let (source, size) = (&self.model.volumes[at], blocks.len() as u64 * BLOCK);
-        let (volume, incarnation) = (volume(n), incarnation(n));
+        let source = &self.model.volumes[at];
+        let size = blocks.len() as u64 * BLOCK;
+        let volume = volume(n);
+        let incarnation = incarnation(n);
         let admin = Admin::CloneReplica {
             volume,
             replica: replica(n),
@@ -98,7 +100,8 @@ impl Work {
 /// Deletes the replicas one by one. Every extent must belong to one that remains, or be free.
 pub(crate) fn check_leaks(opened: &mut Opened<'_, '_>) -> Result<(), String> {
     loop {
-        let (replicas, stats) = (opened.store.replicas(), opened.store.stats());
+        let replicas = opened.store.replicas();
+        let stats = opened.store.stats();
         let most = replicas.iter().map(|it| it.allocated).sum::<u64>()
             + stats.redirect_extents * stats.extent_size;
         if stats.capacity - stats.free > most {

@@ -59,8 +59,10 @@ impl Cut {
     /// A cut with `pending` writes unsynced. `media` returns the durable content of a block.
     #[must_use]
     pub fn new(pending: &Pending, data: u32, media: impl Fn(u32) -> BlockData) -> Self {
-        let (mut blocks, mut writes) = (Vec::new(), Vec::new());
-        let (mut count, mut images) = (0, 1u64);
+        let mut blocks = Vec::new();
+        let mut writes = Vec::new();
+        let mut count = 0;
+        let mut images = 1u64;
         for (block, versions) in pending {
             let mut all = vec![(0, media(*block))];
             all.extend(versions.iter().map(|version| (version.write, version.content.clone())));
@@ -170,7 +172,8 @@ impl Cut {
             // All but one write, or only that one; whole or torn.
             3 => {
                 let Some(odd) = self.pick(rng) else { return self.nth(0) };
-                let (alone, torn) = (rng.one_in(2), rng.one_in(2));
+                let alone = rng.one_in(2);
+                let torn = rng.one_in(2);
                 let mut tear = rng.fork();
                 self.choose(|block, _| {
                     Self::newest(block, |write| {
@@ -192,7 +195,8 @@ impl Cut {
             6 => self.choose(|block, _| rng.index(block.versions.len())),
             // All but one sector, or only that one.
             _ => {
-                let (odd, alone) = (rng.index(self.sectors.max(1)), rng.one_in(2));
+                let odd = rng.index(self.sectors.max(1));
+                let alone = rng.one_in(2);
                 let mut at = 0;
                 self.choose(|block, _| {
                     at += 1;

@@ -147,10 +147,12 @@ impl Disk {
     /// A write of `data`, or zeroing, begins.
     pub fn submit(&mut self, offset: u64, len: u64, data: Option<&Buf>) -> u64 {
         self.writes += 1;
-        let (first, count) = ((offset / BLOCK) as u32, (len / BLOCK) as u32);
+        let first = (offset / BLOCK) as u32;
+        let count = (len / BLOCK) as u32;
         self.submitted.insert(self.writes, InFlightWrite { first, count });
         for index in 0..count {
-            let (block, content) = (first + index, content(data, index));
+            let block = first + index;
+            let content = content(data, index);
             let nothing = content.is_none() && self.media[block as usize].is_none();
             if nothing && !self.pending.contains_key(&block) {
                 continue;
@@ -208,7 +210,10 @@ impl Disk {
         if self.lie == Lie::Syncs {
             return;
         }
-        let (media, lie, data, zeroing) = (&mut self.media, self.lie, self.data, &self.zeroing);
+        let media = &mut self.media;
+        let lie = self.lie;
+        let data = self.data;
+        let zeroing = &self.zeroing;
         self.pending.retain(|block, versions| {
             let covered = versions
                 .iter()

@@ -185,7 +185,9 @@ fn torn(before: &[u8], more: &[u8], rng: &mut Rng, samples: usize, versions: &mu
         versions.push(image(&|_| true, end));
         versions.push(image(&|_| false, end));
         for _ in 0..samples {
-            let (odd, mode, bits) = (rng.index(sectors), rng.below(3), rng.next());
+            let odd = rng.index(sectors);
+            let mode = rng.below(3);
+            let bits = rng.next();
             let length = if rng.one_in(2) {
                 end
             } else {

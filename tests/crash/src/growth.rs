@@ -24,7 +24,9 @@ pub(crate) fn nearly_full(mut disk: Disk) -> Result<Vec<BlockData>, String> {
     disk.extend(SIZE);
     let mut image = Image::new(&disk.media, BTreeMap::new());
     let mut opened = Opened::open(&mut image, 1).map_err(|error| error.to_string())?;
-    let (volume, replica, incarnation) = (volume(BALLAST), replica(BALLAST), incarnation(BALLAST));
+    let volume = volume(BALLAST);
+    let replica = replica(BALLAST);
+    let incarnation = incarnation(BALLAST);
     opened.step(Input::Admin { op: 1, admin: Admin::Grow { size: SIZE, preallocated: true } });
     opened.step(Input::Admin {
         op: 2,
@@ -32,7 +34,8 @@ pub(crate) fn nearly_full(mut disk: Disk) -> Result<Vec<BlockData>, String> {
     });
     let (session, _) = opened.attach(BALLAST, 1);
     opened.start_zeroing();
-    let (stats, data) = (opened.store.stats(), Buf::zeroed(BLOCK as usize));
+    let stats = opened.store.stats();
+    let data = Buf::zeroed(BLOCK as usize);
     for offset in (0..stats.capacity - FREE).step_by(stats.extent_size as usize) {
         let (data, crc) = (data.clone(), crc32c(data.as_slice()));
         opened.ask(session, Request::Write { offset, data, crc, era: Era(1) })?;

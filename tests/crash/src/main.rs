@@ -79,7 +79,8 @@ fn main() -> ExitCode {
         return damage(&arguments, faults);
     }
     let plan = Plan { samples: arguments.samples, ..Plan::DEFAULT };
-    let (next, done) = (AtomicU64::new(arguments.seed_start), AtomicU64::new(0));
+    let next = AtomicU64::new(arguments.seed_start);
+    let done = AtomicU64::new(0);
     let total = Mutex::new(Tally::default());
     let raft_images = AtomicU64::new(0);
     thread::scope(|scope| {

@@ -132,7 +132,8 @@ impl Cuts {
         let (directory, wal, found) = open(Moment::of(files, FileLie::Honest))?;
         drop(wal);
         if !fine.contains(&&found) {
-            let (hard, end) = (found.hard_state, last(&found));
+            let hard = found.hard_state;
+            let end = last(&found);
             let expected: Vec<_> = fine.iter().map(|c| (c.hard_state, last(c))).collect();
             return Err(format!("found {hard:?} up to {end:?}, not one of {expected:?}"));
         }
@@ -150,7 +151,8 @@ impl Cuts {
                 self.tally.recoveries += u64::from(depth > 0);
                 match Self::found(&files, fine) {
                     Err(what) => {
-                        let (seed, prefix) = (self.seed, self.tally.prefixes);
+                        let seed = self.seed;
+                        let prefix = self.tally.prefixes;
                         let sizes: Vec<_> =
                             files.iter().map(|(name, bytes)| (name, bytes.len())).collect();
                         let what = format!(

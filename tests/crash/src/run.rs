@@ -201,7 +201,9 @@ impl Cuts {
         self.tally.images += 1;
         self.tally.kills += 1;
         if let Err(what) = Self::found(&mut image, model, how) {
-            let (seed, boot, prefix) = (self.seed, self.boot, self.tally.prefixes);
+            let seed = self.seed;
+            let boot = self.boot;
+            let prefix = self.tally.prefixes;
             self.tally
                 .losses
                 .push(format!("seed {seed}, boot {boot}, prefix {prefix}, process killed: {what}"));
@@ -223,7 +225,9 @@ impl Cuts {
         let what = fails(&fewest)
             .err()
             .unwrap_or_else(|| "it fails only if recovery is interrupted".to_owned());
-        let (seed, boot, prefix) = (self.seed, self.boot, self.tally.prefixes);
+        let seed = self.seed;
+        let boot = self.boot;
+        let prefix = self.tally.prefixes;
         let (kept, sectors) = (cut.describe(&fewest), Cut::kept(&fewest));
         self.tally.losses.push(format!(
             "seed {seed}, boot {boot}, prefix {prefix}, {sectors} sectors kept {kept}: {what}"

@@ -59,7 +59,8 @@ impl Work {
         let id = SnapshotId::from_bytes(u128::from(number).to_le_bytes());
         let aborted = number.is_multiple_of(ABORTED);
         let volume = &mut self.model.volumes[at];
-        let (last, blocks) = (volume.acked(), volume.blocks.clone());
+        let last = volume.acked();
+        let blocks = volume.blocks.clone();
         let size = blocks.len() as u64 * BLOCK;
         volume.snapshots.push(Snapshot { id, state: SnapshotState::Requested, blocks });
         volume.snapshotting = !aborted;
@@ -125,7 +126,8 @@ pub(crate) fn check(
             if range.is_empty() {
                 continue;
             }
-            let (offset, len) = (range.start as u64 * BLOCK, (range.len() as u64 * BLOCK) as u32);
+            let offset = range.start as u64 * BLOCK;
+            let len = (range.len() as u64 * BLOCK) as u32;
             let request = Request::ReadSnapshot { snapshot: *id, offset, len };
             let Reply::Data { data, .. } = opened.ask(reader, request)? else {
                 return Err(format!("snapshot {id} of volume {n} cannot be read"));

@@ -351,7 +351,8 @@ impl Work {
             self.step(Input::Admin { op: ENABLING, admin }, cut);
         }
         if self.rng.one_in(25) {
-            let (op, (number, admin)) = (self.unique(), self.model.catalogs.send());
+            let op = self.unique();
+            let (number, admin) = self.model.catalogs.send();
             self.catalogs.insert(op, number);
             self.step(Input::Admin { op, admin }, cut);
         }
@@ -616,7 +617,8 @@ impl Work {
         let (longest, anywhere) = if self.rng.one_in(3) { (700, true) } else { (6, false) };
         let Some((first, count)) = self.range(at, longest, anywhere) else { return };
         let (id, era) = self.begin(at, first, count, true);
-        let (offset, len) = (first as u64 * BLOCK, count as u64 * BLOCK);
+        let offset = first as u64 * BLOCK;
+        let len = count as u64 * BLOCK;
         let request = if self.rng.one_in(2) {
             Request::Discard { offset, len, era }
         } else {
@@ -675,7 +677,8 @@ impl Work {
             return;
         }
         let volume = &mut self.model.volumes[at];
-        let (n, last) = (volume.n, volume.acked());
+        let n = volume.n;
+        let last = volume.acked();
         volume.surely_used = false;
         let pending = Pending::Flush { last, closes_era: None, close: true };
         let Some(session) = volume.session.take() else { return };

@@ -20,7 +20,8 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         Some(part) => (1 + part * SEEDS, kit::share(IMAGES / PARTS)),
         None => (1, IMAGES),
     };
-    let (next, done) = (AtomicU64::new(first), AtomicU64::new(0));
+    let next = AtomicU64::new(first);
+    let done = AtomicU64::new(0);
     let total = Mutex::new(Tally::default());
     thread::scope(|scope| {
         for _ in 0..2 {
@@ -67,6 +68,7 @@ fn a_disk_that_breaks_its_guarantees_is_detected() {
 #[test]
 fn a_seed_replays_everything() {
     let plan = Plan { actions: 60, ..Plan::DEFAULT };
-    let (one, two) = (run(7, plan), run(7, plan));
+    let one = run(7, plan);
+    let two = run(7, plan);
     assert_eq!(format!("{one:?}"), format!("{two:?}"));
 }

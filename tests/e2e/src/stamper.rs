@@ -120,7 +120,8 @@ impl Stamped {
         let place = self.place;
         let mut buffer = BufMut::with_len(place.len);
         for (block, generations) in &self.blocks {
-            let (least, sent) = (least(generations), generations.sent);
+            let least = least(generations);
+            let sent = generations.sent;
             file.read_exact_at(buffer.as_mut_slice(), place.at(*block))
                 .with_context(|| format!("reading block {block}"))?;
             let mut oldest = u64::MAX;
@@ -217,8 +218,9 @@ impl Stamper {
         let before = Stamped { longest_stall_ms: 0, error: None, ..before };
         let state = Arc::new(Mutex::new(before));
         let thread = thread::spawn({
-            let (stop, writes, state) =
-                (Arc::clone(&stop), Arc::clone(&writes), Arc::clone(&state));
+            let stop = Arc::clone(&stop);
+            let writes = Arc::clone(&writes);
+            let state = Arc::clone(&state);
             move || {
                 let ended = write(&file, blocks, writes_per_flush, &stop, &writes, &state);
                 if let Err(error) = ended {

@@ -119,7 +119,8 @@ async fn sanity(access: &str) {
     let node_endpoint = unix(lab.layout.csi_socket(node));
     let controller = unix(lab.layout.controller_socket(lab.controller_node));
     // The suite creates and removes these two directories itself.
-    let (mounted, staged) = (dir.join("sanity-mount"), dir.join("sanity-stage"));
+    let mounted = dir.join("sanity-mount");
+    let staged = dir.join("sanity-stage");
     let mut command = tokio::process::Command::new(&program);
     command
         .args(["--csi.endpoint", &node_endpoint, "--csi.controllerendpoint", &controller])

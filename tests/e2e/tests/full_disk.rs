@@ -13,7 +13,8 @@ use tonic::Code;
 fn on_small_filesystem(lab: &TestLab, node: u64) {
     let data = lab.layout.data_dir(node);
     let aside = data.with_extension("aside");
-    let (data, aside) = (data.to_str().unwrap(), aside.to_str().unwrap());
+    let data = data.to_str().unwrap();
+    let aside = aside.to_str().unwrap();
     fs::rename(data, aside).unwrap();
     fs::create_dir(data).unwrap();
     run("mount", &["-t", "tmpfs", "-o", "size=16m", "tmpfs", data]).unwrap();
@@ -39,7 +40,8 @@ async fn a_daemon_that_cannot_write_its_log_exits_and_recovers_with_free_space()
     let stuffing = lab.layout.data_dir(3).join("stuffing");
     // Take away the reserve, and nearly all of the space that the log has allocated ahead.
     let meta = lab.layout.data_dir(3).join("meta");
-    let (log, reserve) = (meta.join("raft.wal"), meta.join("reserve"));
+    let log = meta.join("raft.wal");
+    let reserve = meta.join("reserve");
     eventually("a file has replaced the reserve", async || {
         let _ = fs::remove_dir_all(&reserve);
         Ok(File::create(&reserve).is_ok())
@@ -51,7 +53,8 @@ async fn a_daemon_that_cannot_write_its_log_exits_and_recovers_with_free_space()
     fill(&stuffing);
 
     let client = lab.client(1).unwrap().with_deadline(e2e::TIMEOUT);
-    let (mut tried, mut created) = (0, 0);
+    let mut tried = 0;
+    let mut created = 0;
     eventually("the daemon exits", async || {
         tried += 1;
         let name = format!("v{tried}");

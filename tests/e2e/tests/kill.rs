@@ -18,7 +18,9 @@ async fn no_acknowledged_create_is_lost_when_any_node_is_killed() {
     let stop = Arc::new(AtomicBool::new(false));
     let created = Arc::new(AtomicUsize::new(0));
     let creator = tokio::spawn({
-        let (lab, stop, created) = (Arc::clone(&lab), Arc::clone(&stop), Arc::clone(&created));
+        let lab = Arc::clone(&lab);
+        let stop = Arc::clone(&stop);
+        let created = Arc::clone(&created);
         async move {
             let mut acknowledged = BTreeSet::new();
             let client = lab.client(1).unwrap().with_deadline(Duration::from_secs(20));
@@ -86,7 +88,8 @@ async fn a_volume_moves_when_its_node_crashes_under_load() {
     // The attach is refused while node 1 counts as up, then waits for the fence, then succeeds.
     let second = lab.local_client(2).unwrap();
     eventually("attached on node 2", || {
-        let (second, id) = (second.clone(), id.clone());
+        let second = second.clone();
+        let id = id.clone();
         async move { Ok(second.attach_volume(&id, "").await.is_ok()) }
     })
     .await

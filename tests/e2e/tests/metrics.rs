@@ -65,7 +65,8 @@ struct Prometheus<'l> {
 impl<'l> Prometheus<'l> {
     async fn start(lab: &'l Lab, programs: &str) -> Self {
         let target = lab.layout.metrics_address(lab.controller_node).to_string();
-        let (pem, name) = (lab.layout.scraper_credentials(), client::credentials::METRICS_NAME);
+        let pem = lab.layout.scraper_credentials();
+        let name = client::credentials::METRICS_NAME;
         let job = |every| {
             json!({
                 "job_name": every,

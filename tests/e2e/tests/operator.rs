@@ -207,9 +207,12 @@ fn measure(lab: &Lab, title: &str, runs: usize) -> String {
         let usage = getrusage(UsageWho::RUSAGE_CHILDREN).unwrap();
         (usage.user_time() + usage.system_time()).num_milliseconds()
     };
-    let (mut wall, mut used, mut output) = (Vec::new(), Vec::new(), String::new());
+    let mut wall = Vec::new();
+    let mut used = Vec::new();
+    let mut output = String::new();
     for _ in 0..runs {
-        let (begun, before) = (Instant::now(), processor());
+        let begun = Instant::now();
+        let before = processor();
         output = run(holdfast(lab, "status")).1;
         wall.push(begun.elapsed().as_millis() as i64);
         used.push(processor() - before);

@@ -72,7 +72,8 @@ async fn transactions(postgres: &Postgres, time: Duration) -> f64 {
 fn files(volume: &Path) -> f64 {
     let directory = volume.join("scratch");
     fs::create_dir_all(&directory).unwrap();
-    let (begun, content) = (Instant::now(), vec![7; FILE]);
+    let begun = Instant::now();
+    let content = vec![7; FILE];
     let mut count = 0;
     while begun.elapsed() < ROUND {
         fs::write(directory.join((count % FILES).to_string()), &content).unwrap();

@@ -56,7 +56,9 @@ struct Comparison {
 impl Comparison {
     fn watch(engine: &Client, id: &str) -> Self {
         let most = Arc::new(AtomicU64::new(0));
-        let (seen, engine, id) = (most.clone(), engine.clone(), id.to_owned());
+        let seen = most.clone();
+        let engine = engine.clone();
+        let id = id.to_owned();
         let watcher = tokio::spawn(async move {
             loop {
                 if let Ok(attachment) = engine.get_attachment(&id).await {

@@ -18,10 +18,8 @@ const TESTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 #[test]
 fn node_of_each_release_starts_with_its_data() {
     let programs = std::env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
-    let (path, script) = (
-        format!("PATH={}:/usr/bin:/usr/sbin", programs.display()),
-        format!("{TESTS}/upgrade/kept-node"),
-    );
+    let path = format!("PATH={}:/usr/bin:/usr/sbin", programs.display());
+    let script = format!("{TESTS}/upgrade/kept-node");
     for release in fs::read_dir(format!("{TESTS}/releases")).unwrap() {
         let archive = release.unwrap().path().join("node.tar.gz");
         lab::exec::run(

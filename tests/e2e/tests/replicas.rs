@@ -54,7 +54,9 @@ impl InUse {
         eventually("some writes", || async { Ok(stamper.writes() > 1_000) }).await.unwrap();
         let least = Arc::new(AtomicUsize::new(usize::MAX));
         let watcher = tokio::spawn({
-            let (client, id, least) = (client.clone(), id.clone(), Arc::clone(&least));
+            let client = client.clone();
+            let id = id.clone();
+            let least = Arc::clone(&least);
             async move {
                 loop {
                     if let Ok(volume) = client.get_volume(&id).await {
@@ -143,16 +145,19 @@ async fn iops_limit_applies_until_it_is_lifted() {
     limit(100).await.unwrap();
     // The limit reaches the engine asynchronously, so the first measurement may exceed it.
     eventually("writes stay within the limit", async || {
-        let (begun, before) = (Instant::now(), used.stamper.writes());
+        let begun = Instant::now();
+        let before = used.stamper.writes();
         sleep(Duration::from_secs(3)).await;
-        let (passed, took) = (used.stamper.writes() - before, begun.elapsed());
+        let passed = used.stamper.writes() - before;
+        let took = begun.elapsed();
         println!("{passed} writes in {took:?}");
         Ok(passed > 0 && passed <= (took.as_secs_f64() * 100.0) as u64 + 12)
     })
     .await
     .unwrap();
     let exceeds_limit = async || {
-        let (begun, before) = (Instant::now(), used.stamper.writes());
+        let begun = Instant::now();
+        let before = used.stamper.writes();
         let allowed = || (begun.elapsed().as_secs_f64() * 100.0) as u64 + 500;
         let exceeded = async || Ok(used.stamper.writes() > before + allowed());
         eventually("more writes than the limit allows", exceeded).await.unwrap();

@@ -251,7 +251,8 @@ async fn a_device_outlives_a_daemon_whose_directory_is_a_link() {
 async fn hung_fd_store_is_not_replaced_and_receives_all_devices_later() {
     let lab = lab(1).await.unwrap();
     let client = lab.local_client(1).unwrap();
-    let (mut stampers, mut fd_stores) = (Vec::new(), Vec::new());
+    let mut stampers = Vec::new();
+    let mut fd_stores = Vec::new();
     for name in ["before", "meanwhile"] {
         let (id, device) = attached_alone(&client, name).await;
         stampers.push((id, writing(&device, Stamped::default()).await, device));
@@ -295,7 +296,8 @@ async fn cached_writes_are_stored_once_the_device_is_closed() {
     };
     limit(RATE).await;
     let data: Vec<u8> = (0..LEN as u32 / 4).flat_map(u32::to_le_bytes).collect();
-    let (written, to) = (data.clone(), device.clone());
+    let written = data.clone();
+    let to = device.clone();
     let writer = tokio::task::spawn_blocking(move || {
         // Closed, and not synced.
         std::fs::OpenOptions::new().write(true).open(to)?.write_all(&written)

@@ -51,7 +51,8 @@ async fn raw_images_of_other_volumes_are_copied_in_and_mounted() {
         let id = &volume.volume_id;
         let device = engine.attach_volume(id, "").await.unwrap().device;
         run("blkdiscard", &[&device]).unwrap();
-        let (from, to) = (format!("if={}", source.display()), format!("of={device}"));
+        let from = format!("if={}", source.display());
+        let to = format!("of={device}");
         run("dd", &[from.as_str(), &to, "bs=1M", "conv=sparse,fsync", "status=none"]).unwrap();
         engine.detach_volume(id).await.unwrap();
 

@@ -189,7 +189,8 @@ async fn group_snapshot_of_data_and_log_under_load_is_consistent() {
             .snapshot_id;
         kubelet.restore(&claim(id), id, TIMEOUT).await.unwrap()
     };
-    let (data, wal) = (restore(&data).await, restore(&wal).await);
+    let data = restore(&data).await;
+    let wal = restore(&wal).await;
     let mut postgres = serve(&lab, &kubelet, 3, &data).await;
     let log = kubelet.mount(3, &wal, "ext4", TIMEOUT).await.unwrap().join("pg_wal");
     std::fs::remove_file(link(3, &data)).unwrap();

@@ -64,14 +64,17 @@ impl Source<'_> {
 /// or all accepted, which means that the decoder was not exercised.
 pub fn run(target: &Target<'_>) {
     check(target);
-    let (name, seed) = (target.name, number("FUZZ_SEED", 1));
+    let name = target.name;
+    let seed = number("FUZZ_SEED", 1);
     let corpus = [target.corpus.clone(), kept::read(name)].concat();
     let source = Source { target, seed, corpus };
     let mutated = if kit::part(PARTS).is_some() { kit::share(INPUTS / PARTS) } else { INPUTS };
     let inputs = source.unaltered() + number("FUZZ_INPUTS", mutated);
     let base = base();
-    let (at, over) = (AtomicU64::new(0), AtomicBool::new(false));
-    let (mut derived, mut accepted) = (0, 0);
+    let at = AtomicU64::new(0);
+    let over = AtomicBool::new(false);
+    let mut derived = 0;
+    let mut accepted = 0;
     std::thread::scope(|scope| {
         scope.spawn(|| watch(name, seed, &at, &over));
         let _over = SetOnDrop(&over);
@@ -104,7 +107,8 @@ impl Drop for SetOnDrop<'_> {
 /// Aborts the process if an input hangs, since nothing else can interrupt it.
 fn watch(name: &str, seed: u64, at: &AtomicU64, over: &AtomicBool) {
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    let (mut last, mut same) = (u64::MAX, Duration::ZERO);
+    let mut last = u64::MAX;
+    let mut same = Duration::ZERO;
     while !over.load(Ordering::Relaxed) {
         std::thread::sleep(POLL_INTERVAL);
         let now = at.load(Ordering::Relaxed);

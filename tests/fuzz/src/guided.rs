@@ -32,7 +32,9 @@ pub fn run(target: &Target<'_>) {
     check(target);
     let dir = tempfile::tempdir().expect("a directory");
     let at = |name: &str| dir.path().join(name);
-    let (chosen, before, found) = (at("chosen"), at("before"), at("found"));
+    let chosen = at("chosen");
+    let before = at("before");
+    let found = at("found");
     // Coverage that the valid inputs reach needs no saved input.
     write(&chosen, &target.corpus);
     write(&before, &kept::read(target.name));

@@ -29,7 +29,8 @@ fn open(files: &Files) -> Result<(MemoryDirectory, Wal<MemoryDirectory>, LogCont
 
 /// Repairs the checksums of all frames up to the first one with an impossible length.
 fn repair(bytes: &mut [u8]) {
-    let (mut at, mut sequence) = (0, 0u64);
+    let mut at = 0;
+    let mut sequence = 0u64;
     while at + HEADER <= bytes.len() {
         let length = u32::from_le_bytes(*bytes[at + 8..].first_chunk().unwrap()) as usize;
         let Some(payload) = bytes.get(at + HEADER..(at + HEADER).saturating_add(length)) else {

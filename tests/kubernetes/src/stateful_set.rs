@@ -68,7 +68,8 @@ impl<'a> StatefulSet<'a> {
     /// If kubectl fails, or the pod does not move.
     pub fn drain(&self, ordinal: u32) -> Result<()> {
         let mut cordons = self.cluster.cordons();
-        let (node, before) = (self.node(ordinal)?, self.pod(ordinal)?);
+        let node = self.node(ordinal)?;
+        let before = self.pod(ordinal)?;
         cordons.add(&node)?;
         // A drain is not limited to a namespace. Select by label, to spare other scenarios' pods.
         let label = format!("drained={}", self.namespace);

@@ -55,7 +55,8 @@ impl Subject {
     async fn new(lab: &Lab, volumes: u64) -> Result<Self> {
         let client = lab.client(1)?;
         let claim = async |number| {
-            let (namespace, name) = ("default".to_owned(), format!("v{number}"));
+            let namespace = "default".to_owned();
+            let name = format!("v{number}");
             let backing = Backing::Holdfast(create(&client, name.clone(), Vec::new()).await?);
             let key = (namespace.clone(), name.clone());
             anyhow::Ok((
@@ -142,12 +143,14 @@ pub async fn operations(dir: &str, volumes: u64) -> Result<String> {
 /// call. Returns the seconds from the cut until the node is down, and until the last attach.
 async fn lose_node(lab: &Lab, volumes: u64) -> Result<[f64; 2]> {
     let leader = lab.client(1)?.get_cluster().await?.leader;
-    let (client, victim) = (lab.client(leader)?, leader % 3 + 1);
+    let client = lab.client(leader)?;
+    let victim = leader % 3 + 1;
     let survivors = lab
         .others(victim)
         .map(|node| Ok((node, lab.local_client(node)?)))
         .collect::<Result<Vec<_>>>()?;
-    let (user, mut moving) = (lab.local_client(victim)?, Vec::new());
+    let user = lab.local_client(victim)?;
+    let mut moving = Vec::new();
     for (number, (node, successor)) in (0..volumes).zip(survivors.iter().cycle()) {
         let volume = create(&client, format!("v{number}"), vec![victim, *node]).await?;
         user.attach_volume(&volume, "").await?;

@@ -131,15 +131,17 @@ impl World {
 
     fn step(&mut self) -> Result<()> {
         self.ms += STEP_MS;
-        let (now, applied, heartbeats) =
-            (Instant(self.ms * 1_000_000), self.state.applied, self.heartbeats()?);
+        let now = Instant(self.ms * 1_000_000);
+        let applied = self.state.applied;
+        let heartbeats = self.heartbeats()?;
         self.inputs.extend(self.ms.is_multiple_of(100).then_some(Input::Tick));
         for command in self.proposals.drain(..BATCH.min(self.proposals.len())) {
             self.cost.message(encode(&command)?.len());
             self.inputs.push(Input::Propose { ticket: 0, command });
         }
 
-        let (begun, mut out) = (cpu_time(), Vec::new());
+        let begun = cpu_time();
+        let mut out = Vec::new();
         for request in heartbeats {
             self.receive(&request, now)?;
         }
@@ -197,8 +199,8 @@ impl World {
                     .reporter
                     .report(changed.then(|| members::usage(&self.state, *node, self.grown))),
             )?;
-            let (cluster_id, info) =
-                (uuid::Uuid::nil().to_string(), encode(&self.state.nodes[node].info())?);
+            let cluster_id = uuid::Uuid::nil().to_string();
+            let info = encode(&self.state.nodes[node].info())?;
             Ok(HeartbeatRequest {
                 cluster_id,
                 node: node.0,
@@ -214,10 +216,8 @@ impl World {
         let node = NodeId(request.node);
         self.table.record(decode(&request.info)?, decode(&request.usage)?, now);
         ensure!(self.table.knows_usage(node), "the usage of node {node} was refused");
-        let (member, version) = (
-            self.members.entry(node).or_default(),
-            self.table.space_version(&self.state, node, now),
-        );
+        let member = self.members.entry(node).or_default();
+        let version = self.table.space_version(&self.state, node, now);
         member.reporter.acknowledge();
         let mut response = HeartbeatResponse::default();
         if core::mem::replace(&mut member.space_version, version) != version {
@@ -264,13 +264,14 @@ impl World {
         mut done: impl FnMut(&mut Self, u64) -> bool,
     ) -> Result<String> {
         eprintln!("simulating: {name}");
-        let (begun, applied) = (self.ms, self.state.applied);
+        let begun = self.ms;
+        let applied = self.state.applied;
         while !self.ms.is_multiple_of(100) || !done(self, self.ms - begun) {
             ensure!(self.ms < begun + 60_000, "{name}: no end");
             self.step()?;
         }
-        let (seconds, Cost { cpu, longest_step, messages, bytes }) =
-            ((self.ms - begun) as f64 / 1e3, take(&mut self.cost));
+        let seconds = (self.ms - begun) as f64 / 1e3;
+        let Cost { cpu, longest_step, messages, bytes } = take(&mut self.cost);
         let status = std::fs::read_to_string("/proc/self/status")?;
         let resident: u64 = status
             .split_whitespace()

@@ -81,9 +81,11 @@ impl World {
 
     /// Delivers the outcome of an attach or detach to a client.
     pub(crate) fn notify_client(&mut self, client: usize, outcome: AttachOutcome) {
-        let (volume, node) = (self.clients[client].volume, self.clients[client].node + 1);
+        let volume = self.clients[client].volume;
+        let node = self.clients[client].node + 1;
         self.note(|| format!("client {client} of volume {volume} on node {node}: {outcome:?}"));
-        let (n, run) = (self.clients[client].node, self.clients[client].run);
+        let n = self.clients[client].node;
+        let run = self.clients[client].run;
         if !self.is_run(n, run) {
             // The daemon died between two outputs, so the outcome is never delivered.
             if self.clients[client].phase != Phase::Paused {
@@ -131,7 +133,8 @@ impl World {
     fn end_client(&mut self, client: usize) {
         let this = &mut self.clients[client];
         this.phase = Phase::Over;
-        let (volume, ops) = (this.volume, std::mem::take(&mut this.in_flight));
+        let volume = this.volume;
+        let ops = std::mem::take(&mut this.in_flight);
         for (id, op) in ops {
             self.ios.remove(&id);
             if let Kind::Read { .. } = op.kind {
@@ -185,7 +188,10 @@ impl World {
     pub(crate) fn client_due(&mut self, client: usize) {
         let this = &self.clients[client];
         let Phase::Active(epoch) = this.phase else { return };
-        let (n, run, gap, depth) = (this.node, this.run, this.gap, this.depth);
+        let n = this.node;
+        let run = this.run;
+        let gap = this.gap;
+        let depth = this.depth;
         if !self.is_run(n, run) {
             return;
         }
@@ -206,7 +212,8 @@ impl World {
     fn random_request(&mut self, client: usize, epoch: Epoch) {
         let volume = self.clients[client].volume;
         let (block, count) = self.operator.pick(volume, &mut self.rng);
-        let (offset, len) = (u64::from(block) * BLOCK, u64::from(count) * BLOCK);
+        let offset = u64::from(block) * BLOCK;
+        let len = u64::from(count) * BLOCK;
         // Reads cover full blocks, so that they can be checked. Writes may cover partial blocks.
         let (skip, some) = self.part(len);
         let begin = offset + skip;
@@ -236,7 +243,8 @@ impl World {
                 let unit = if self.rng.chance(50) { REGION_BLOCKS } else { 64 };
                 let block = block / unit * unit;
                 let count = unit.min(self.operator.blocks(volume) - block);
-                let (offset, len) = (u64::from(block) * BLOCK, u64::from(count) * BLOCK);
+                let offset = u64::from(block) * BLOCK;
+                let len = u64::from(count) * BLOCK;
                 (Kind::Write { block, count, fua: false }, BlockOp::Discard { offset, len })
             }
             _ => (write(false), BlockOp::WriteZeroes { offset: begin, len: some, fua: false }),
@@ -268,7 +276,8 @@ impl World {
         zeros: bool,
         op: BlockOp,
     ) {
-        let (volume, n) = (self.clients[client].volume, self.clients[client].node);
+        let volume = self.clients[client].volume;
+        let n = self.clients[client].node;
         let blocks = &mut self.checks.blocks[volume];
         match &kind {
             Kind::Write { .. } => blocks.write_begins(id.0, sectors(&op), zeros, epoch),
@@ -372,7 +381,8 @@ impl World {
                 self.trigger(Trigger::Acked);
                 self.checks.blocks[volume].write_ends(id.0, true, fua);
                 self.checks.groups.acknowledged(volume);
-                let (n, uuid) = (self.clients[client].node, self.checks.volumes[volume]);
+                let n = self.clients[client].node;
+                let uuid = self.checks.volumes[volume];
                 let attached = self.data_mut(n).and_then(|data| data.volumes.get(&uuid));
                 if attached.is_some_and(|it| it.engine.has_unreplicated_writes()) {
                     self.counters.count(Counter::WriteBacks, 1);
@@ -396,7 +406,8 @@ impl World {
     fn failed_request(&mut self, client: usize, id: IoId, op: &Op, error: IoError) {
         self.counters.count(Counter::Errors, 1);
         let this = &self.clients[client];
-        let (volume, n) = (this.volume, this.node);
+        let volume = this.volume;
+        let n = this.node;
         self.note(|| format!("client {client}: request {} failed: {error}", id.0));
         let uuid = self.checks.volumes[volume];
         let alive = self.nodes[n].process.as_ref().is_some_and(|process| {
@@ -438,7 +449,8 @@ impl World {
         if paused || !self.is_run(n, this.run) || !self.nodes[n].is_running(self.now) {
             return;
         }
-        let (now, resumed) = (self.local(n), self.nodes[n].resumed);
+        let now = self.local(n);
+        let resumed = self.nodes[n].resumed;
         let bound = types::Timeouts::DEFAULT.io + SLACK;
         let late = this.in_flight.iter().find(|(_, op)| now.since(op.since.max(resumed)) > bound);
         if let Some((id, op)) = late {

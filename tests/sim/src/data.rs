@@ -63,7 +63,8 @@ impl World {
     fn arm(&mut self, n: usize) {
         let now = self.now;
         let node = &mut self.nodes[n];
-        let (clock, run) = (node.clock, node.run);
+        let clock = node.clock;
+        let run = node.run;
         let Some(process) = &mut node.process else { return };
         let Some(deadline) = process.data.deadline() else { return };
         let at = clock.when(deadline).max(now);
@@ -115,7 +116,8 @@ impl World {
     }
 
     fn step_store(&mut self, at: DiskId, step: impl FnOnce(&mut Store, &mut Vec<StoreOutput>)) {
-        let (n, run) = (at.node, self.nodes[at.node].run);
+        let n = at.node;
+        let run = self.nodes[at.node].run;
         let Some(data) = self.data_mut(n) else { return };
         let mut outputs = std::mem::take(&mut data.store_outputs);
         data.pools[at.number].step(&mut outputs, step);
@@ -303,7 +305,8 @@ impl World {
         if !std::mem::take(&mut end.open) {
             return;
         }
-        let (n, run) = (end.node, end.run);
+        let n = end.node;
+        let run = end.run;
         let purpose = std::mem::replace(&mut end.purpose, Purpose::Inbound(None));
         self.net.clear(conn, side);
         if !self.is_run(n, run) {
@@ -384,7 +387,8 @@ impl World {
 
     /// Starts an engine. Returns false if the volume already has one.
     pub(crate) fn start_engine(&mut self, n: usize, config: engine::EngineConfig) -> bool {
-        let (id, epoch) = (config.volume, config.epoch);
+        let id = config.volume;
+        let epoch = config.epoch;
         let local = config.members.iter().find(|member| member.address.is_none());
         let home = local.map_or(0, |member| self.disk_with(n, member.pool).number);
         let Some(data) = self.data_mut(n) else { return false };
@@ -392,7 +396,9 @@ impl World {
             return false;
         }
         let engine = Engine::new(config);
-        let (links, replicas, eras) = (BTreeMap::new(), BTreeMap::new(), Eras::default());
+        let links = BTreeMap::new();
+        let replicas = BTreeMap::new();
+        let eras = Eras::default();
         data.volumes.insert(
             id,
             Attached {
@@ -419,7 +425,9 @@ impl World {
     }
 
     fn step_engine(&mut self, n: usize, id: VolumeId, input: EngineInput) {
-        let (now, true_now, run) = (self.local(n), self.now, self.nodes[n].run);
+        let now = self.local(n);
+        let true_now = self.now;
+        let run = self.nodes[n].run;
         let Some(data) = self.data_mut(n) else { return };
         let Some(volume) = data.volumes.get_mut(&id) else {
             if let EngineInput::Io { id: io, .. } = input {

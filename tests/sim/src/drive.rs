@@ -42,7 +42,8 @@ pub struct Drive {
 
 impl Drive {
     pub(crate) fn new(disk: SimDisk, rng: &mut Rng) -> Self {
-        let (pool, data_start) = (PoolId(Uuid::from_u128(rng.id())), disk.size() / 4);
+        let pool = PoolId(Uuid::from_u128(rng.id()));
+        let data_start = disk.size() / 4;
         Self { disk, pool, boot: BootId::default(), slow: 0, data_start }
     }
 

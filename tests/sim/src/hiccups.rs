@@ -10,7 +10,8 @@ pub(crate) fn plan(nodes: usize, to: Time, rng: &mut Rng) -> Plan {
     let mut at = 15 * SEC;
     while at < to {
         let longest = if rng.chance(70) { 15_000 } else { 60_000 };
-        let (lasts, shared) = (rng.between(5_000, longest) * MS, rng.chance(50));
+        let lasts = rng.between(5_000, longest) * MS;
+        let shared = rng.chance(50);
         let fault = |kind, lasts| Fault { at, lasts, kind, target: None, when: None };
         match rng.below(5) {
             // A switch reboots, and its ports return one by one.

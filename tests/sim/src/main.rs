@@ -163,12 +163,14 @@ fn look_for(name: &str, seeds: std::ops::Range<u64>, threads: u64) -> ExitCode {
     // A planted bug may make a state machine panic, which counts as detection.
     std::panic::set_hook(Box::new(|_| {}));
     let end = if seeds.end - seeds.start > 1 { seeds.end } else { seeds.start + 1000 };
-    let (mut found, mut missed) = (0, 0);
+    let mut found = 0;
+    let mut missed = 0;
     for (bug, of) in Bug::ALL.iter().filter(|(_, of)| name == "all" || name == *of) {
         match first_failure(seeds.start..end, *bug, threads) {
             Some(outcome) => {
                 found += 1;
-                let (seed, text) = (outcome.seed, outcome.violation.unwrap_or_default());
+                let seed = outcome.seed;
+                let text = outcome.violation.unwrap_or_default();
                 let text: String = text.chars().take(160).collect();
                 println!("{of}: seed {seed} ({} tried): {text}", seed - seeds.start + 1);
             }

@@ -31,7 +31,8 @@ impl World {
             self.start_later(n, MS);
         }
         if !state.nodes.contains_key(&node) {
-            let (name, control_address) = (format!("n{}", n + 1), control_address(n));
+            let name = format!("n{}", n + 1);
+            let control_address = control_address(n);
             return self.submit_command(Command::AddNode { node, name, control_address });
         }
         self.change_members(Change::AddLearner(node));
@@ -127,7 +128,8 @@ impl World {
                 continue;
             };
             if let Some(to) = self.place_another(state, record) {
-                let (volume, added) = (record.volume, record.added);
+                let volume = record.volume;
+                let added = record.added;
                 self.submit_command(Command::MoveReplica { volume, added, from, to });
             }
         }

@@ -62,7 +62,8 @@ impl World {
             self.restart_later(n);
             return;
         }
-        let (status, state) = (meta.driver.status(), Arc::clone(meta.driver.state()));
+        let status = meta.driver.status();
+        let state = Arc::clone(meta.driver.state());
         if !meta.versions.contains(state.version) {
             return self.violation(format!(
                 "metadata: node {} runs at a version that it does not support",

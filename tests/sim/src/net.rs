@@ -196,7 +196,8 @@ impl Net {
     /// scheduled yet.
     pub fn send(&mut self, now: Time, id: ConnId, side: usize, item: Item) -> Option<Time> {
         let conn = self.conns.get(&id)?;
-        let (from, to) = (conn.ends[side].node, conn.ends[1 - side].node);
+        let from = conn.ends[side].node;
+        let to = conn.ends[1 - side].node;
         let path = self.path_mut(from, to);
         path.busy_until = path.busy_until.max(now)
             + (item.data_bytes() * 8 * US).checked_div(path.mbit).unwrap_or(0);
@@ -278,7 +279,8 @@ impl Net {
     #[must_use]
     pub fn between(&self, a: usize, b: usize) -> Vec<ConnId> {
         let fits = |conn: &Conn| {
-            let (x, y) = (conn.ends[0].node, conn.ends[1].node);
+            let x = conn.ends[0].node;
+            let y = conn.ends[1].node;
             (x, y) == (a, b) || (x, y) == (b, a)
         };
         self.conns.iter().filter(|(_, conn)| fits(conn)).map(|(id, _)| *id).collect()

@@ -76,7 +76,9 @@ impl World {
 
     fn create(&mut self, volume: usize, state: &State) {
         let desired = &self.operator.volumes[volume];
-        let (id, size, repl) = (desired.id, desired.size, desired.repl);
+        let id = desired.id;
+        let size = desired.size;
+        let repl = desired.repl;
         let request = placement::Request { size, repl, ..placement::Request::default() };
         let Ok(mut nodes) = placement::place(state, &request) else { return };
         // Any placement is legal; the same one each time would leave nodes idle.
@@ -267,7 +269,8 @@ impl World {
         self.check_io_timeout(client);
         self.check_grace(client);
         let this = &self.clients[client];
-        let (n, run) = (this.node, this.run);
+        let n = this.node;
+        let run = this.run;
         if this.phase == Phase::Over || !self.nodes[n].is_running(self.now) || !self.is_run(n, run)
         {
             return;
@@ -306,7 +309,8 @@ impl World {
                     // The pod was deleted by hand, so its replacement's attach fences the volume.
                     1 => true,
                     _ => {
-                        let (volume, expected_epoch) = (record.volume, record.epoch);
+                        let volume = record.volume;
+                        let expected_epoch = record.epoch;
                         self.submit_command(Command::Fence { volume, expected_epoch });
                         false
                     }
@@ -359,7 +363,8 @@ impl World {
     /// Starts a comparison of all in-sync replicas of a client's volume.
     pub(crate) fn compare(&mut self, client: usize) {
         self.clients[client].compared = None;
-        let (n, id) = (self.clients[client].node, self.checks.volumes[self.clients[client].volume]);
+        let n = self.clients[client].node;
+        let id = self.checks.volumes[self.clients[client].volume];
         self.engine_command(n, id, EngineInput::Compare { ticket: 1, bytes: 0..u64::MAX });
     }
 

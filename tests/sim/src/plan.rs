@@ -331,7 +331,8 @@ impl Plan {
         }
         faults.sort_by_key(|fault| fault.at);
         let count = faults.len();
-        let (without, begun) = (vec![false; count], vec![false; count]);
+        let without = vec![false; count];
+        let begun = vec![false; count];
         Self { faults, without, theme, begun, armed: Vec::new(), probing: None }
     }
 
@@ -344,13 +345,15 @@ impl Plan {
         };
         let mut at = rng.between(20, 40) * SEC;
         while at < to {
-            let (accident, mut lasts) = (Accident::random(nodes, rng), rng.between(3, 35) * SEC);
+            let accident = Accident::random(nodes, rng);
+            let mut lasts = rng.between(3, 35) * SEC;
             let mut when = rng.pick(&Trigger::ALL).filter(|_| rng.chance(30)).map(|it| (it, 0));
             match accident {
                 Accident::LoseLog { .. } | Accident::LoseAllLogs => lasts = 0,
                 Accident::LoseMajority { gone } if rng.chance(60) => {
                     // The survivors miss the last changes, and the others return behind a partition.
-                    let (split, ahead) = (Kind::Split { side: gone }, rng.below(8 * SEC));
+                    let split = Kind::Split { side: gone };
+                    let ahead = rng.below(8 * SEC);
                     add(at - ahead, ahead, split, None);
                     add(at + lasts, rng.below(12 * SEC), split, None);
                     when = None;
@@ -534,7 +537,8 @@ impl Plan {
                     let when = Some((Trigger::EraClosing, rng.between(least, most) * MS));
                     faults.push(Fault { at, lasts: lasts * MS, kind, target, when });
                 };
-                let (member, attached) = (Some(Target::Member), Some(Target::AttachedNode));
+                let member = Some(Target::Member);
+                let attached = Some(Target::AttachedNode);
                 after(27_500, 28_500, Kind::MuteAll, None, 5_000);
                 after(28_600, 29_950, Kind::Power { node }, member, 6_000);
                 after(30_150, 31_500, Kind::Power { node }, attached, 15_000);

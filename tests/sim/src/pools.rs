@@ -21,7 +21,8 @@ pub(crate) fn add_faults(plan: &mut Plan, nodes: usize, to: Time, rng: &mut Rng)
         *plan = Plan { theme: Theme::DeadDisks, ..Plan::default() };
     }
     let only_deaths = plan.theme == Theme::DeadDisks;
-    let (mut faults, mut at) = (Vec::new(), rng.between(8, 30) * SEC);
+    let mut faults = Vec::new();
+    let mut at = rng.between(8, 30) * SEC;
     while at < to {
         let node = rng.below(nodes as u64) as usize;
         let target = rng.pick(&[Target::AttachedNode, Target::Member]);

@@ -306,7 +306,8 @@ impl World {
         for volume in self.checks.volumes.clone() {
             let Some(record) = state.volumes.get(&volume) else { continue };
             if (1..3).contains(&record.repl) {
-                let (modified, repl) = (record.modified, Some(record.repl + 1));
+                let modified = record.modified;
+                let repl = Some(record.repl + 1);
                 self.submit_command(Command::ModifyVolume { volume, modified, repl, class: None });
             }
         }
@@ -446,7 +447,8 @@ impl World {
                 continue;
             };
             let blocks: Vec<u32> = self.checks.blocks[volume].written().collect();
-            let (n, id) = (self.clients[client].node, self.checks.volumes[volume]);
+            let n = self.clients[client].node;
+            let id = self.checks.volumes[volume];
             let size = self.nodes[n]
                 .process
                 .as_ref()

@@ -31,8 +31,8 @@ impl Summary {
     /// The summary line that ends the output.
     #[must_use]
     pub fn last_line(&self) -> String {
-        let (faults, operations) =
-            (self.counters[Counter::Faults], self.counters[Counter::Operations]);
+        let faults = self.counters[Counter::Faults];
+        let operations = self.counters[Counter::Operations];
         format!(
             "{} seeds, {faults} faults, {operations} operations checked, {} violations",
             self.seeds, self.violations

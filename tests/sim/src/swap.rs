@@ -29,8 +29,10 @@ impl World {
         self.kill(n, Death::Kill);
         let mut other = SimDisk::new(size);
         let mut rng = Rng::new(how, 1);
-        let (cluster, pool) = (Uuid::from_u128(rng.id()), Uuid::from_u128(rng.id()));
-        let (blank, foreign) = (how.is_multiple_of(3), how % 3 == 1);
+        let cluster = Uuid::from_u128(rng.id());
+        let pool = Uuid::from_u128(rng.id());
+        let blank = how.is_multiple_of(3);
+        let foreign = how % 3 == 1;
         let cluster = if foreign { ClusterId(cluster) } else { self.cluster };
         if !blank {
             let options = store::FormatOptions {
@@ -55,7 +57,8 @@ impl World {
             self.kill(n, Death::Kill);
         }
         let Some(disk) = self.nodes[n].kept.take() else { return };
-        let (id, pool) = (self.nodes[n].id, self.nodes[n].drives[0].pool);
+        let id = self.nodes[n].id;
+        let pool = self.nodes[n].drives[0].pool;
         let known =
             self.newest_state().and_then(|state| state.nodes.get(&id)?.pools.first().cloned());
         match known {

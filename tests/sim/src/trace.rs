@@ -48,7 +48,8 @@ impl Trace {
             if lines.len() == LINES {
                 lines.pop_front();
             }
-            let (seconds, micros) = (now / SEC, now % SEC / 1000);
+            let seconds = now / SEC;
+            let micros = now % SEC / 1000;
             lines.push_back(format!("{seconds:4}.{micros:06}  {}", text()));
         }
     }

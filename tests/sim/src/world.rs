@@ -231,7 +231,8 @@ impl World {
     pub(crate) fn kill(&mut self, n: usize, death: Death) {
         let now = self.now;
         let node = &mut self.nodes[n];
-        let (run, had_process) = (node.run, node.process.is_some());
+        let run = node.run;
+        let had_process = node.process.is_some();
         node.end_daemon(now);
         self.thaw(n);
         self.note(|| format!("node {} dies: {death:?}", n + 1));
@@ -297,7 +298,8 @@ impl World {
     /// Ends a connection at `side` if its peer has been unreachable since `since`.
     fn time_out_conn(&mut self, conn: ConnId, side: usize, since: Time) {
         let Some(found) = self.net.conns.get(&conn) else { return };
-        let (end, peer) = (&found.ends[side], &found.ends[1 - side]);
+        let end = &found.ends[side];
+        let peer = &found.ends[1 - side];
         let path = |a, b| self.net.data_cut(a, b) && self.net.path(a, b).since <= since;
         let dead = self.nodes[peer.node].run != peer.run || !self.nodes[peer.node].powered;
         let still = path(end.node, peer.node) || path(peer.node, end.node) || dead;

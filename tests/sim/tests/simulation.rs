@@ -39,8 +39,8 @@ fn clusters_keep_their_guarantees_under_faults() {
         println!("{line}");
     }
     assert_eq!(sum.violations, 0, "to reproduce: cargo run --release -p sim -- --seed S");
-    let (faults, operations) =
-        (sum.counters[Counter::Faults] as f64, sum.counters[Counter::Operations] as f64);
+    let faults = sum.counters[Counter::Faults] as f64;
+    let operations = sum.counters[Counter::Operations] as f64;
     for (what, is, least) in [
         ("cluster-hours", hours, HOURS),
         ("faults", faults, FAULTS),
@@ -77,7 +77,9 @@ fn clusters_keep_their_guarantees_under_faults() {
 #[test]
 fn a_seed_replays_bit_for_bit_and_another_one_differs() {
     let options = Options::default();
-    let (first, second, other) = (run(7, &options), run(7, &options), run(8, &options));
+    let first = run(7, &options);
+    let second = run(7, &options);
+    let other = run(8, &options);
     assert_eq!((first.hash, first.events), (second.hash, second.events));
     assert_ne!(first.hash, other.hash);
     assert!(first.events > 1_000, "{} events", first.events);

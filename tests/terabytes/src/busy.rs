@@ -76,7 +76,8 @@ impl Load<'_> {
         let began = self.operations;
         self.run_while(|load| load.operations < began + types::ERA.as_secs() * IOPS)?;
 
-        let (began, writes_before) = (self.operations, self.writes);
+        let began = self.operations;
+        let writes_before = self.writes;
         let era = self.era;
         self.era = era.next();
         self.send(AWAITED, Request::CloseEra { era });
@@ -89,7 +90,8 @@ impl Load<'_> {
             self.run_while(|load| load.awaited > 0 && load.operations < until)?;
         }
 
-        let (held, writes) = (self.operations, self.writes - writes_before);
+        let held = self.operations;
+        let writes = self.writes - writes_before;
         self.is_held = true;
         self.run_while(|load| load.writing > 0)?;
         let snapshot = SnapshotId::default();

@@ -36,7 +36,8 @@ impl Daemon {
     /// Starts a daemon on the file `pool` in `dir`, and waits until it serves.
     pub fn start(programs: &Path, dir: &Path, [control, data]: &[String; 2]) -> Result<Self> {
         File::open(dir.join("pool"))?.sync_all()?;
-        let (log, began) = (File::create(dir.join("log"))?, Instant::now());
+        let log = File::create(dir.join("log"))?;
+        let began = Instant::now();
         let child = Command::new(programs.join("replicator"))
             .args(["--node", "1", "--cluster", &kit::ids::CLUSTER.to_string()])
             .args(["--control-address", control, "--data-address", data])
@@ -63,7 +64,8 @@ impl Daemon {
 
     /// Creates a volume of `size` bytes. Returns how long the command took.
     pub fn create(&self, name: &str, size: u64) -> Result<Duration> {
-        let (socket, began) = (self.dir.join("data/control.sock"), Instant::now());
+        let socket = self.dir.join("data/control.sock");
+        let began = Instant::now();
         // The command would back off for longer than the daemon takes to start.
         std::os::unix::net::UnixStream::connect(&socket)?;
         let output = Command::new(self.programs.join("holdfast"))

@@ -48,7 +48,8 @@ pub struct Driver<'a> {
 
 impl<'a> Driver<'a> {
     pub fn open(disk: &'a mut Disk, checksum_cache: u64) -> Result<Self> {
-        let (cluster, expected_pool) = (CLUSTER, Some(POOL));
+        let cluster = CLUSTER;
+        let expected_pool = Some(POOL);
         let options = OpenOptions {
             cluster,
             expected_pool,
@@ -56,7 +57,8 @@ impl<'a> Driver<'a> {
             preallocated: true,
             checksum_cache,
         };
-        let (store, zeros) = (store::open(disk, &options)?, Buf::zeroed(2 * BLOCK as usize));
+        let store = store::open(disk, &options)?;
+        let zeros = Buf::zeroed(2 * BLOCK as usize);
         let crcs = [1, 2].map(|blocks| crc32c(&zeros.as_slice()[..blocks * BLOCK as usize]));
         let mut this = Self {
             disk,
@@ -88,7 +90,9 @@ impl<'a> Driver<'a> {
 
     /// Creates volume `n` with `size` bytes unless it exists, and seals it.
     pub fn attach(&mut self, n: u8, size: u64) -> Result<()> {
-        let (volume, replica, incarnation) = (volume(n), replica(n), incarnation(n));
+        let volume = volume(n);
+        let replica = replica(n);
+        let incarnation = incarnation(n);
         self.admin(Admin::CreateReplica { volume, replica, incarnation, size })?;
         self.run([Input::Open { session: SessionId(n.into()), hello: hello(n, 1, Role::Engine) }])?;
         self.send(n, [Request::Seal])
@@ -140,7 +144,8 @@ impl<'a> Driver<'a> {
     }
 
     fn run(&mut self, inputs: impl IntoIterator<Item = Input>) -> Result<()> {
-        let (mut inputs, mut out) = (VecDeque::from_iter(inputs), Vec::new());
+        let mut inputs = VecDeque::from_iter(inputs);
+        let mut out = Vec::new();
         while let Some(input) = inputs.pop_front() {
             self.step(input, &mut out)?;
             for output in out.drain(..) {

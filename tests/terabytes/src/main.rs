@@ -34,8 +34,10 @@ struct Arguments {
 
 fn main() -> Result<()> {
     let Arguments { gib, dir, pauses, busy } = Arguments::parse();
-    let (dir, size) = (tempfile::tempdir_in(dir)?, gib << 30);
-    let (programs, addresses) = (std::env::current_exe()?.with_file_name(""), daemon::addresses()?);
+    let dir = tempfile::tempdir_in(dir)?;
+    let size = gib << 30;
+    let programs = std::env::current_exe()?.with_file_name("");
+    let addresses = daemon::addresses()?;
     let mut disk = Disk::new(File::create_new(dir.path().join("pool"))?, size)?;
     let row = |what: &str, found: String, goal: &str| println!("| {what} | {found} | {goal} |");
     let mb = |bytes: u64| format!("{:.1} MB", bytes as f64 / 1e6);

@@ -31,7 +31,9 @@ pub struct Empty {
 
 /// Formats `disk`, and measures the empty pool.
 pub fn empty(disk: &mut Disk) -> Result<Empty> {
-    let (cluster, pool, secret) = (CLUSTER, POOL, store::MarkerSecret::default());
+    let cluster = CLUSTER;
+    let pool = POOL;
+    let secret = store::MarkerSecret::default();
     store::format(
         disk,
         &FormatOptions { cluster, pool, secret, extent_size: EXTENT, force: false },
@@ -64,7 +66,8 @@ pub struct Full {
 
 /// Fills the pool on `disk` up to its reserve, and measures it.
 pub fn full(disk: &mut Disk, checksum_cache: u64) -> Result<Full> {
-    let (mut driver, mut rng) = (Driver::open(disk, checksum_cache)?, Rng::new(1));
+    let mut driver = Driver::open(disk, checksum_cache)?;
+    let mut rng = Rng::new(1);
     let stats = driver.store.stats();
     let size = (stats.free - stats.reserve) / VOLUMES.len() as u64 / WINDOW * WINDOW;
     let mut eras = (1..).map(Era);
@@ -82,8 +85,8 @@ pub fn full(disk: &mut Disk, checksum_cache: u64) -> Result<Full> {
 
     // Nearly every write needs a record, and there are enough for a new image in each area.
     let allocated = size * VOLUMES.len() as u64;
-    let (rounds, before) =
-        (allocated / REGION / 2 / ERA_WRITES, driver.store.stats().checkpoint_bytes);
+    let rounds = allocated / REGION / 2 / ERA_WRITES;
+    let before = driver.store.stats().checkpoint_bytes;
     let mut anywhere =
         || (VOLUMES.start + rng.index(VOLUMES.len()) as u8, rng.below(size / BLOCK) * BLOCK);
     driver.longest = Some(LongestStep::default());

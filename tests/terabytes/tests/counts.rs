@@ -52,7 +52,8 @@ fn a_full_pool() {
 }
 
 fn extents_that_only_snapshots_use() {
-    let (mut disk, size) = (formatted(20 * GIB).0, 8 * GIB);
+    let mut disk = formatted(20 * GIB).0;
+    let size = 8 * GIB;
     let mut driver = Driver::open(&mut disk, CACHE).unwrap();
     driver.attach(1, size).unwrap();
     let offsets: Vec<u64> = (0..size).step_by(EXTENT as usize).collect();
@@ -73,7 +74,8 @@ fn limits_grow_with_the_pool() {
     let mut disk = formatted(GIB).0;
     let mut driver = Driver::open(&mut disk, CACHE).unwrap();
     (1..=100).for_each(|n| driver.attach(n, BLOCK).unwrap());
-    let (mut replicas, mut snapshots) = (100, 0);
+    let mut replicas = 100;
+    let mut snapshots = 0;
     for (size, limits) in [(GIB, (1024, 4096)), (2 * TIB, (8192, 65_536))] {
         driver.disk.extend(size).unwrap();
         driver.admin(Admin::Grow { size, preallocated: true }).unwrap();

@@ -20,7 +20,8 @@ impl<'a> Imports<'a> {
             let mut paths = Paths::default();
             module.items.iter().for_each(|item| paths.visit_item(item));
             for item in paths.0.iter().filter_map(|path| source.resolve(index, path)) {
-                let (from, to) = (&*module.file, &*source.modules[item.module].file);
+                let from = &*module.file;
+                let to = &*source.modules[item.module].file;
                 if from != to {
                     imports.entry((from, to)).or_default().insert(item.name);
                 }

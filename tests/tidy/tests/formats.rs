@@ -35,10 +35,8 @@ fn fields(owner: &str, all: &Fields) -> Vec<String> {
 
 /// One line for each field and variant, with its number, and one for the newest cluster version.
 fn schema() -> BTreeSet<String> {
-    let (mut lines, newest) = (
-        BTreeSet::new(),
-        Regex::new(r"const SUPPORTED[^;]*newest: ClusterVersion\((\d+)").unwrap(),
-    );
+    let mut lines = BTreeSet::new();
+    let newest = Regex::new(r"const SUPPORTED[^;]*newest: ClusterVersion\((\d+)").unwrap();
     for (path, source) in tidy::files(&[".rs"]) {
         if !FOLDERS.iter().any(|folder| path.starts_with(format!("replicator/{folder}"))) {
             continue;
@@ -75,7 +73,8 @@ fn schema() -> BTreeSet<String> {
 
 #[test]
 fn released_types_only_grow_and_only_with_a_new_version() {
-    let (now, mut violations) = (schema(), Vec::new());
+    let now = schema();
+    let mut violations = Vec::new();
     // Set by scripts/keep-formats.
     if let Some(file) = std::env::var_os("HOLDFAST_RECORD") {
         fs::write(file, Vec::from_iter(now.clone()).join("\n") + "\n").unwrap();

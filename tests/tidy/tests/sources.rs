@@ -148,7 +148,8 @@ fn the_image_has_every_tool_that_the_node_plugin_calls() {
 #[test]
 fn the_containerfile_builds_the_programs_of_the_image_with_the_pinned_toolchain() {
     let read = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let (file, script) = (read("deploy/images/Containerfile"), read("deploy/images/build"));
+    let file = read("deploy/images/Containerfile");
+    let script = read("deploy/images/build");
     let programs = script.lines().find_map(|line| line.strip_prefix("programs=(")).unwrap();
     assert!(file.contains(programs.trim_end_matches(')')), "{programs}");
     let toolchain = read("rust-toolchain.toml");

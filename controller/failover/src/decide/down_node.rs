@@ -38,7 +38,8 @@ impl<'a> Round<'a> {
                 match self.volumes_to_fence(pod, name, forced) {
                     Ok(volumes) if self.move_is_due(pod) && tainted => {
                         for Volume { volume_id, epoch, .. } in volumes {
-                            let (node, volume) = (name.to_owned(), volume_id.clone());
+                            let node = name.to_owned();
+                            let volume = volume_id.clone();
                             self.push_once(Action::Fence { node, volume, epoch: *epoch });
                         }
                         self.evict_operator_of(pod);

@@ -48,7 +48,8 @@ impl Round<'_> {
             };
             for claim in observed.claims.values() {
                 if matches!(&claim.backing, Backing::Holdfast(id) if here(id)) {
-                    let (space, name) = (claim.namespace.clone(), claim.name.clone());
+                    let space = claim.namespace.clone();
+                    let name = claim.name.clone();
                     let subject = EventTarget::Claim(space, name, claim.uid.clone());
                     self.emit(subject, reason, text.clone(), EVENT_DELAY);
                 }

@@ -393,7 +393,8 @@ fn unknown_states_count_as_neither_healthy_nor_down() {
         change(&mut observed);
         once(&observed)
     };
-    let (unspecified, from_the_future) = (0, 99);
+    let unspecified = 0;
+    let from_the_future = 99;
     for state in [unspecified, from_the_future, NodeState::Unknown.into()] {
         assert_eq!(after(&|o| o.cluster.nodes[0].state = state), "", "the pod's node: {state}");
         assert_eq!(after(&|o| o.cluster.nodes[1].state = state), BLOCKED, "the survivor: {state}");

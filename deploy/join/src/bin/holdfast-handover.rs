@@ -32,7 +32,8 @@ async fn main() -> Result<ExitCode> {
     let log = tracing_subscriber::fmt().with_writer(std::io::stderr);
     log.with_ansi(false).log_internal_errors(false).init();
     let Arguments { pod_uid, probe, name, command: words } = Arguments::parse();
-    let (role, mut command) = (Role::new(&name), Command::new(&words[0]));
+    let role = Role::new(&name);
+    let mut command = Command::new(&words[0]);
     command.args(&words[1..]);
     if probe {
         ensure!(role.was_taken_by(&pod_uid).await, "the previous pod's {name} has not stopped yet");

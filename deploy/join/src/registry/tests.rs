@@ -152,7 +152,8 @@ fn only_a_node_without_replicas_changes_its_cluster() {
 
     let old = enter(None, &[with_pool("a", 1)]);
     for (volumes, damage, admitted) in [(0, 0, true), (1, 0, false), (0, 1, false)] {
-        let (volumes, damage) = (vec![IgnoredAny; volumes], vec![IgnoredAny; damage]);
+        let volumes = vec![IgnoredAny; volumes];
+        let damage = vec![IgnoredAny; damage];
         let pool = Description { cluster: FRESH, volumes, damage, ..Description::default() };
         let identity = new.identity(&blank("x"));
         let x = Candidate { identity, contents: Contents::Pool(pool), ..blank("x") };

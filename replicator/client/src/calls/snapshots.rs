@@ -66,7 +66,8 @@ impl Client {
 
     /// All snapshots of one volume, or with "" of all volumes.
     pub async fn all_snapshots(&self, volume_id: &str) -> Result<Vec<Snapshot>, Error> {
-        let (mut all, mut after) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut after = String::new();
         loop {
             let page = self.list_snapshots(0, &after, volume_id).await?;
             all.extend(page.snapshots);

@@ -474,7 +474,8 @@ fn plain(frames: &[Encoded]) -> Vec<Buf> {
         header.copy_from_slice(&frame.header);
     }
     let headers = headers.freeze();
-    let (mut bufs, mut start) = (Vec::with_capacity(2 * frames.len()), 0);
+    let mut bufs = Vec::with_capacity(2 * frames.len());
+    let mut start = 0;
     for (index, frame) in frames.iter().enumerate() {
         if let Some(payload) = &frame.payload {
             let end = (index + 1) * HEADER;

@@ -122,7 +122,8 @@ impl Peers {
         if let Some(target) = self.target(owner.into()) {
             target.credit = feedback.credit.map_or(target.credit, u64::from);
         }
-        let (peer, now) = (self.peer(owner.into())?, cx.now());
+        let peer = self.peer(owner.into())?;
+        let now = cx.now();
         let interactive = cx.is_interactive() || feedback.interactive;
         for _ in 0..feedback.acknowledged {
             if !peer.path.acknowledged(now, owner.into(), interactive) {
@@ -135,7 +136,8 @@ impl Peers {
     /// Calls `send` for each fragment whose turn has come, with its connection and with whether it
     /// completes the reply to a request.
     pub(super) fn release(&mut self, cx: &Context, mut send: impl FnMut(u32, Encoded, bool)) {
-        let (now, interactive) = (cx.now(), cx.is_interactive());
+        let now = cx.now();
+        let interactive = cx.is_interactive();
         let busy_peers = self.peers.values().filter(|peer| now < peer.busy_until).count();
         for peer in self.peers.values_mut() {
             for target in peer.targets.values_mut() {

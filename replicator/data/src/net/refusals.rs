@@ -41,7 +41,8 @@ mod tests {
 
     #[test]
     fn flood_is_reported_once_a_minute_and_hides_no_other_kind() {
-        let (mut refusals, now) = (Refusals::default(), Instant(1));
+        let mut refusals = Refusals::default();
+        let now = Instant(1);
         assert_eq!((0..1000).filter_map(|_| refusals.count(Refusal::Tls, now)).count(), 1);
         assert_eq!(refusals.count(Refusal::Epoch, now), Some(0));
         assert_eq!(refusals.count(Refusal::Tls, now.after(REPORT_INTERVAL)), Some(999));

@@ -203,7 +203,9 @@ fn encrypt_records<'a, Data>(
     let mut ciphertext =
         BufMut::with_len(SKEW + left + left.div_ceil(RECORD) * OVERHEAD + KEY_UPDATE_SPACE);
     let mut text = BufMut::with_len(SKEW + left.min(RECORD));
-    let (text, mut filled, mut end) = (&mut text.as_mut_slice()[SKEW..], 0, SKEW);
+    let text = &mut text.as_mut_slice()[SKEW..];
+    let mut filled = 0;
+    let mut end = SKEW;
     for mut part in parts {
         while !part.is_empty() {
             let (taken, rest) = part.split_at(part.len().min(text.len() - filled));

@@ -176,7 +176,8 @@ impl Volumes {
         job: SnapshotJob,
         answer: Answer<SnapshotTaken>,
     ) {
-        let (snapshot, grouped) = (job.snapshot, job.barriers.is_some());
+        let snapshot = job.snapshot;
+        let grouped = job.barriers.is_some();
         let input = |ticket| Input::Snapshot { ticket, snapshot, grouped };
         self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
         if let Some(volume) = self.attached.get_mut(&id) {
@@ -367,7 +368,8 @@ impl Volume {
         net: &mut Connections,
         output: Output,
     ) -> Option<Stopped> {
-        let (volume, epoch) = (self.id, self.epoch);
+        let volume = self.id;
+        let epoch = self.epoch;
         match output {
             Output::Complete { id, mut result } => {
                 if let Some(crypt) = &mut self.crypt {
@@ -413,7 +415,8 @@ impl Volume {
                 }
             }),
             Output::Resynced { replica, progress } => {
-                let (total, copied) = (progress.total, progress.copied);
+                let total = progress.total;
+                let copied = progress.copied;
                 info!(%volume, %epoch, %replica, total, copied, "resync finished");
                 cx.report(DataEvent::ResyncDone { volume, replica, total, copied });
             }

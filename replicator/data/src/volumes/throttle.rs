@@ -159,7 +159,9 @@ mod tests {
     /// Keeps 32 requests of `len` bytes waiting for 10 s. Returns how many passed, and checks their
     /// order.
     fn passed(throttle: &mut Throttle, len: u32) -> u64 {
-        let (mut now, mut sent, mut got) = (Instant(SECOND), 0, 0);
+        let mut now = Instant(SECOND);
+        let mut sent = 0;
+        let mut got = 0;
         let end = Instant(11 * SECOND);
         while now < end {
             let mut next = throttle.next(now);

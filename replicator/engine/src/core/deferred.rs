@@ -23,7 +23,8 @@ impl Deferred {
     /// Returns whether `request` is left to the resync, and records it if so.
     pub(super) fn defers(&mut self, request: &Request) -> bool {
         let Request::Write { offset, ref data, .. } = *request else { return false };
-        let (region, end) = ((offset / REGION) as u32, offset + data.len() as u64);
+        let region = (offset / REGION) as u32;
+        let end = offset + data.len() as u64;
         let ahead = end <= self.size.min((u64::from(region) + 1) * REGION)
             && self.regions.binary_search_by(|other| region.cmp(other)).is_ok();
         if ahead {

@@ -40,7 +40,8 @@ impl Core {
     pub fn connect(&mut self, index: usize) {
         let link = self.new_link();
         self.members[index].link = Link::Connecting { id: link, since: self.now() };
-        let (member, config) = (&self.members[index], self.config());
+        let member = &self.members[index];
+        let config = self.config();
         let hello = Hello {
             cluster: config.cluster,
             to: member.spec.node,
@@ -74,7 +75,8 @@ impl Core {
         member.link_id()?;
         let Some(before) = member.info else { return self.admit(index, info) };
         if info.last_closed < before.last_closed {
-            let (found, known) = (info.last_closed, before.last_closed);
+            let found = info.last_closed;
+            let known = before.last_closed;
             let evidence = format!(
                 "its last closed era is epoch {}, era {}, but it had reached epoch {}, era {}",
                 found.epoch, found.era.0, known.epoch, known.era.0
@@ -132,7 +134,8 @@ impl Core {
 
     /// Brings up the link of a member that is not an older image.
     fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
-        let (size, attaching) = (self.config().size, self.is_attaching());
+        let size = self.config().size;
+        let attaching = self.is_attaching();
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
@@ -280,7 +283,8 @@ impl Core {
     pub(super) fn record_link_failure(&mut self, index: usize, why: &'static str) {
         // A member with a stalled disk accepts a new link at once, which would cancel its removal.
         // The removal may need an election first, because the leader's log may be on that disk.
-        let (member, timeout) = (&self.members[index], self.config().timeouts.disk);
+        let member = &self.members[index];
+        let timeout = self.config().timeouts.disk;
         let evicted = member.is_source()
             && member.stalled_since.is_some_and(|since| self.waited(since) >= timeout)
             && !self.which(Member::is_working).is_empty();

@@ -60,8 +60,9 @@ impl Core {
     /// a sub-block write, this does nothing and returns false (R23).
     #[must_use]
     pub fn launch_write(&mut self, seq: u64) -> bool {
-        let (now, waiting, mut extra) =
-            (self.now(), self.which(Member::is_required), self.which(Member::receives));
+        let now = self.now();
+        let waiting = self.which(Member::is_required);
+        let mut extra = self.which(Member::receives);
         let Some(req) = self.in_flight.get_mut(seq).filter(|req| !req.is_part()) else {
             return false;
         };

@@ -68,7 +68,8 @@ fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     if req.is_completed() {
         return write::finish(cx, seq);
     }
-    let (arrived, targets_pending) = (req.arrived(), !req.extra().is_empty());
+    let arrived = req.arrived();
+    let targets_pending = !req.extra().is_empty();
     if targets_pending && own.writes.backlog >= own.resync_window.backlog() {
         // Without this backpressure, a fast writer would keep a slow target from ever catching up.
         return;

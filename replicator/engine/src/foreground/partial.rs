@@ -61,7 +61,8 @@ pub fn block_read(cx: &mut impl Context<Foreground>, seq: u64, old: BlockResult)
     let mut whole = BufMut::copy_of(old.as_slice());
     let at = (*offset - start) as usize;
     whole.as_mut_slice()[at..at + data.len()].copy_from_slice(data.as_slice());
-    let (data, era) = (whole.freeze(), Era(0));
+    let data = whole.freeze();
+    let era = Era(0);
     let whole = if is_zeros(data.as_slice()) {
         // Zeros need no space in a thin volume.
         Request::WriteZeroes { offset: start, len: BLOCK, era }

@@ -32,7 +32,8 @@ pub(super) fn allocation(
     if !in_sectors(offset, len, cx.config().size) {
         return cx.complete(requester, Err(IoError::Invalid));
     }
-    let (first, now) = ((offset / REGION) as u32, cx.now());
+    let first = (offset / REGION) as u32;
+    let now = cx.now();
     let count = (offset + len).div_ceil(REGION) as u32 - first;
     begin(cx, requester, Request::Allocated { snapshot: None, first, count }, now);
 }
@@ -61,7 +62,8 @@ pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
 /// Moves the reads that wait for a stalled disk to a member whose disk works. Each gets a new
 /// sequence number, so that the late reply is ignored and extends no lease (R8).
 pub fn avoid_stalled_disks(cx: &mut impl Context<Foreground>) {
-    let (stalled, working) = (cx.which(Member::is_stalled), cx.which(Member::is_working));
+    let stalled = cx.which(Member::is_stalled);
+    let working = cx.which(Member::is_working);
     if stalled.is_empty() {
         return;
     }
@@ -94,7 +96,8 @@ pub(super) fn replied(
     member: usize,
     reply: Reply,
 ) {
-    let (leases, local) = (cx.leases_held(), cx.member(member).is_local());
+    let leases = cx.leases_held();
+    let local = cx.member(member).is_local();
     let Some(req) = cx.in_flight_mut(seq) else { return };
     let error = match result(req.request(), reply, local) {
         Ok(_) if !leases => {

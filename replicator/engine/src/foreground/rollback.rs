@@ -50,11 +50,13 @@ pub(super) fn begin(cx: &mut impl Context<Foreground>, seq: u64) {
 /// Handles the old data of write `seq`, read from a member that was out of space.
 pub fn old_content_read(cx: &mut impl Context<Foreground>, seq: u64, answer: Answer) {
     // A member that has left the ISR in the meantime is corrected by its resync.
-    let (here, era) = (cx.which(|m| m.is_required() || m.is_syncing()), cx.era());
+    let here = cx.which(|m| m.is_required() || m.is_syncing());
+    let era = cx.era();
     let Some(req) = cx.in_flight_mut(seq) else { return };
     let Request::Write { offset, data: ref written, .. } = *req.request() else { return };
     let (acked, _) = req.acked_and_full();
-    let (to, era) = (acked.common(here), req.era().unwrap_or(era));
+    let to = acked.common(here);
+    let era = req.era().unwrap_or(era);
     match answer.outcome {
         Outcome::Replied(Reply::Data { data, crc })
             if data.len() == written.len() && crc32c(data.as_slice()) == crc =>

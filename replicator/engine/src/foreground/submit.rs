@@ -50,7 +50,8 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
     if !in_bounds(start, len, cx.config().size) || len > max {
         return submit_sectors(cx, requester, &request, (start, len), fua == Some(true));
     }
-    let (end, now) = (start + len, cx.now());
+    let end = start + len;
+    let now = cx.now();
     match fua {
         None => read::begin(cx, requester, request, now),
         Some(fua) => {
@@ -93,7 +94,8 @@ fn submit_sectors(
     if !in_sectors(offset, len, cx.config().size) || carries && in_blocks(offset, len) > MAX_IO {
         return cx.complete(requester, Err(IoError::Invalid));
     }
-    let (first, end) = (offset - offset % BLOCK, offset + len);
+    let first = offset - offset % BLOCK;
+    let end = offset + len;
     if let Request::Read { .. } = request {
         let requester =
             cx.own().splits.begin(requester, 1, ((offset - first) as usize, len as usize));

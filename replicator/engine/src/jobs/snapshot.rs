@@ -190,7 +190,8 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
     if !core.is_active() {
         return abort(cx, "the volume is no longer active");
     }
-    let (required, waited) = (core.which(Member::is_required), core.now().since(taking.since));
+    let required = core.which(Member::is_required);
+    let waited = core.now().since(taking.since);
     let step = taking.step;
     let is_postponed = !taking.revert && core.members().iter().any(is_outrun);
     match step {

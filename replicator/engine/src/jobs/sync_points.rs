@@ -37,7 +37,8 @@ impl SyncPoints {
         if self.in_flight || to.is_empty() || !absent.is_empty() || !drained() {
             return;
         }
-        let (series, writes) = (Some(core.isr_version()), core.completed_writes());
+        let series = Some(core.isr_version());
+        let writes = core.completed_writes();
         let continues = self.series == series;
         let idle = if continues && writes == self.writes { self.idle } else { 0 };
         if idle == MAX_IDLE_POINTS {

@@ -200,7 +200,8 @@ impl Overdue {
     /// range for many slow steps without any disk stalling.
     fn blame_lock_owners(&mut self, core: &Core, req: &InFlightRequest) {
         let Some(Io { kind: Kind::Mutation { start, end, .. }, .. }) = req.io() else { return };
-        let (age, timeout) = (core.waited(req.arrived()), core.config().timeouts.disk);
+        let age = core.waited(req.arrived());
+        let timeout = core.config().timeouts.disk;
         if age < timeout / 2 {
             return;
         }

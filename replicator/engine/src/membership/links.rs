@@ -20,7 +20,8 @@ const URGENT_PING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the timers of one member's link. `reads_wait` tells whether any read is waiting for leases.
 pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
-    let (member, now) = (bus.member(index), bus.now());
+    let member = bus.member(index);
+    let now = bus.now();
     match member.link {
         Link::Down { retry } if retry <= now && needs_link(member, bus.phase()) => {
             bus.connect(index)

@@ -19,7 +19,8 @@ pub fn update(bus: &mut impl Bus, specs: Vec<MemberSpec>) {
     for spec in specs {
         if let Some(index) = bus.index_of(spec.replica) {
             let known = &bus.member(index).spec;
-            let (moved, back) = (known.address != spec.address, known.node_down && !spec.node_down);
+            let moved = known.address != spec.address;
+            let back = known.node_down && !spec.node_down;
             bus.refresh(index, spec);
             if moved && bus.member(index).link_id().is_some() {
                 bus.fail_link(index, "the replica's address changed");

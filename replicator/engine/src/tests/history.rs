@@ -50,7 +50,9 @@ impl History {
         let invoked = self.tick();
         let void = self.newest.is_some_and(|newest| newest > slot);
         for block in blocks {
-            let (ended, acked, flushed) = (None, None, None);
+            let ended = None;
+            let acked = None;
+            let flushed = None;
             let write = Write { id, value, slot, invoked, ended, acked, flushed, void };
             self.blocks.entry(block).or_default().push(write);
         }

@@ -337,7 +337,8 @@ fn unsuccessful_proposal_is_retried_with_a_backoff() {
 #[test]
 fn a_target_that_raft_refuses_is_resynced_again() {
     let (mut world, slot) = World::joining(RaftMode::Refused, 5000);
-    let (asked, resynced) = (world.raft.proposals, world.slots[slot].resynced.len() as u64);
+    let asked = world.raft.proposals;
+    let resynced = world.slots[slot].resynced.len() as u64;
     assert!(asked <= 10 && resynced >= 3 && resynced <= asked, "{asked} times, {resynced} resyncs");
     world.raft.mode = RaftMode::Normal;
     world.run(ms(3000));

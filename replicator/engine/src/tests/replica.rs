@@ -436,7 +436,8 @@ impl Replica {
     fn dirty(&self, first: u32) -> Reply {
         let mut found = BTreeMap::<u32, u64>::new();
         for (block, _) in self.changed.iter().filter(|(_, at)| **at + 1 >= self.points.len()) {
-            let (region, chunk) = (block * BLOCK / REGION, block * BLOCK % REGION / DIRTY_CHUNK);
+            let region = block * BLOCK / REGION;
+            let chunk = block * BLOCK % REGION / DIRTY_CHUNK;
             *found.entry(region as u32).or_default() |= 1 << chunk;
         }
         let mut regions = found.split_off(&first).into_iter();

@@ -234,6 +234,7 @@ fn rate_beside_writes(bytes: u64) -> f64 {
 
 #[test]
 fn resync_keeps_to_its_window() {
-    let (narrow, wide) = (rate_beside_writes(REGION / 8), rate_beside_writes(REGION / 2));
+    let narrow = rate_beside_writes(REGION / 8);
+    let wide = rate_beside_writes(REGION / 2);
     assert!((3.0..6.0).contains(&(wide / narrow)), "{narrow:.0} and {wide:.0} MiB/s");
 }

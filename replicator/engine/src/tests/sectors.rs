@@ -59,7 +59,9 @@ fn reads_and_writes_may_begin_and_end_within_blocks() {
     world.run(ms(50));
     assert_eq!(world.result(write), Some(Ok(())));
     let values: Vec<u64> = (0..6).map(|block| world.replicas[1].value(block)).collect();
-    let (head, whole, tail) = (0x0707_0101_0101_0101, 0x0707_0707_0707_0707, 0x0101_0101_0107_0707);
+    let head = 0x0707_0101_0101_0101;
+    let whole = 0x0707_0707_0707_0707;
+    let tail = 0x0101_0101_0107_0707;
     assert_eq!(values, [OLD, head, whole, whole, tail, OLD]);
     let read = world.read_sectors(slot, 8 + 5, 2);
     world.run(ms(50));
@@ -72,7 +74,8 @@ fn reads_and_writes_may_begin_and_end_within_blocks() {
 fn unaligned_discard_and_write_zeroes_zero_exactly_their_range() {
     for keep in [false, true] {
         let (mut world, slot) = written(2, &[0, 1], 0);
-        let (offset, len) = (BLOCK + 3 * SECTOR, 2 * BLOCK);
+        let offset = BLOCK + 3 * SECTOR;
+        let len = 2 * BLOCK;
         let op = match keep {
             true => BlockOp::WriteZeroes { offset, len, fua: true },
             false => BlockOp::Discard { offset, len },

@@ -150,7 +150,8 @@ impl World {
                 };
                 let process = replica.process;
                 replica.busy_until = replica.busy_until.max(self.now).after(replica.service);
-                let (begins, extra) = (replica.busy_until, (replica.extra)(&request));
+                let begins = replica.busy_until;
+                let extra = (replica.extra)(&request);
                 let due = begins.after(self.random(self.disk)).after(extra);
                 self.post(due, Event::Disk { replica: index, process, key, seq, request, was });
             }

@@ -17,7 +17,8 @@ struct Faults {
 fn random_io(world: &mut World, slot: usize) {
     let block = HOT[world.rng.below(12) as usize];
     let count = world.rng.between(1, 4).min(560 - block);
-    let (offset, len) = (block * BLOCK, count * BLOCK);
+    let offset = block * BLOCK;
+    let len = count * BLOCK;
     match world.rng.below(100) {
         0..40 => {
             let fua = world.rng.chance(10);

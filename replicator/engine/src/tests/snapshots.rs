@@ -60,7 +60,8 @@ impl World {
             let here = self.replicas[index].held(*snapshot);
             let here = here.unwrap_or_else(|| panic!("replica {index} lacks {snapshot}"));
             for block in 0..SIZE / BLOCK {
-                let (found, right) = (value_in(here, block), value_in(held, block));
+                let found = value_in(here, block);
+                let right = value_in(held, block);
                 let is_lost = self.may_lose_blocks && (found == LOST || right == LOST);
                 assert!(
                     found == right || is_lost,

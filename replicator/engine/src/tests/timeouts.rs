@@ -116,7 +116,8 @@ fn unanswered_read_on_the_only_replica_fails_alone() {
     world.replicas[0].extra = |request| {
         ms(if matches!(request, Request::Read { offset: BLOCK, .. }) { 20_000 } else { 0 })
     };
-    let (bad, good) = (world.read(slot, 1), world.read(slot, 2));
+    let bad = world.read(slot, 1);
+    let good = world.read(slot, 2);
     world.run(ms(11_000));
     assert_eq!((world.result(bad), world.result(good)), (Some(Err(IoError::Io)), Some(Ok(()))));
     let write = world.write(slot, 1, 1, false);

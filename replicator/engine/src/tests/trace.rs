@@ -28,7 +28,8 @@ impl Trace {
 impl Drop for Trace {
     fn drop(&mut self) {
         let thread = std::thread::current();
-        let (test, hash) = (thread.name().unwrap_or_default(), self.hasher.finish());
+        let test = thread.name().unwrap_or_default();
+        let hash = self.hasher.finish();
         println!("trace of {test}, seed {}: {hash:016x}, {} steps", self.seed, self.steps);
     }
 }

@@ -24,7 +24,8 @@ fn busy_volumes_stay_within_the_budget() {
 
 #[test]
 fn paused_volumes_leave_a_share_for_a_healthy_one() {
-    let (mut budget, mut volumes) = (FrontendBudget::new(48 * MIB), [0; 8]);
+    let mut budget = FrontendBudget::new(48 * MIB);
+    let mut volumes = [0; 8];
     volumes.chunks_mut(1).for_each(|volume| fill(&mut budget, volume));
     assert_eq!(volumes[7], 3 * MIB);
     assert!(volumes.iter().sum::<u64>() < 72 * MIB);
@@ -41,7 +42,8 @@ fn resyncs_share_one_window_that_follows_their_rate() {
     for (volumes, mib_per_second, expected) in
         [(1, 1000, 16 * MIB), (8, 1000, 2 * MIB), (2, 40, 2 * MIB), (2, 5, MIB / 2)]
     {
-        let (mut budget, mut window) = (RebuildBudget::new(16 * MIB), 0);
+        let mut budget = RebuildBudget::new(16 * MIB);
+        let mut window = 0;
         for ms in 0..5000 {
             let volume = VolumeId::from_bytes([(ms % volumes) as u8; 16]);
             window = budget.requested(Instant(ms * 1_000_000), volume, mib_per_second * MIB / 1000);

@@ -91,8 +91,10 @@ impl Pool {
     }
 
     fn run(&mut self, seconds: u64) -> Outcome {
-        let (end, mut commits) = (self.now + seconds * 1000 * MS, vec![0]);
-        let (mut bulk, mut longest_backlog) = (0, 0);
+        let end = self.now + seconds * 1000 * MS;
+        let mut commits = vec![0];
+        let mut bulk = 0;
+        let mut longest_backlog = 0;
         let mut batches = BTreeSet::new();
         while self.now < end {
             while let Some(Submission { link, seq, request, .. }) =

@@ -45,7 +45,8 @@ impl Network {
     }
 
     fn run(&mut self, seconds: u64) -> Outcome {
-        let (end, mut longest) = (self.now + seconds * 1000 * MS, 0);
+        let end = self.now + seconds * 1000 * MS;
+        let mut longest = 0;
         let mut used = vec![0; self.senders.len()];
         while self.now < end {
             for (sender, path) in self.senders.iter_mut().enumerate() {

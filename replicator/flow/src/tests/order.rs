@@ -65,7 +65,8 @@ fn frequent_requests_do_not_wait_for_background_work() {
 
 #[test]
 fn only_a_ping_overtakes_a_barrier() {
-    let (gate, barrier) = (&mut Gate::default(), Request::CloseEra { era: Era(1) });
+    let gate = &mut Gate::default();
+    let barrier = Request::CloseEra { era: Era(1) };
     push(gate, 1, [LARGE, LARGE, barrier, Request::Flush, SMALL, Request::Ping]);
     assert_eq!(passing(gate, 0), [(1, 6), (1, 1)]);
     gate.answered(Instant(0), 1, 1);

@@ -294,7 +294,8 @@ impl Fuse {
         let Some(range) = decode::<abi::FallocateIn>(body) else {
             return self.refuse(unique, EINVAL);
         };
-        let (offset, len) = (range.offset, range.length);
+        let offset = range.offset;
+        let len = range.length;
         let op = match range.mode & !falloc::KEEP_SIZE {
             falloc::PUNCH_HOLE => BlockOp::Discard { offset, len },
             falloc::ZERO_RANGE => BlockOp::WriteZeroes { offset, len, fua: false },

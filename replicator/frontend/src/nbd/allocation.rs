@@ -26,7 +26,8 @@ pub(super) fn queried(data: &[u8], list: bool) -> Option<(&[u8], bool)> {
 /// The payload of the reply to `request`, from the result of [`types::BlockOp::Allocation`].
 pub(super) fn descriptors(request: &Request, map: &[u8]) -> Vec<u8> {
     let mut payload = ID.to_be_bytes().to_vec();
-    let (mut at, end) = (request.offset, request.offset + u64::from(request.len));
+    let mut at = request.offset;
+    let end = request.offset + u64::from(request.len);
     for run in map.chunk_by(|a, b| a == b) {
         let next = end.min((at / REGION + run.len() as u64) * REGION);
         payload.extend(((next - at) as u32).to_be_bytes());

@@ -299,7 +299,8 @@ impl NbdConnection {
         let Some(fragment) = incoming.fragment.take() else { return };
         let next = incoming.after.min(MAX_IO as usize);
         if let Some(target) = &mut incoming.target {
-            let (offset, data) = (target.offset, fragment.freeze());
+            let offset = target.offset;
+            let data = fragment.freeze();
             target.offset += data.len() as u64;
             self.requests.write_fragment(
                 self.owner,
@@ -337,7 +338,8 @@ impl NbdConnection {
         let fd = self.fd.clone();
         if let Some(incoming) = &mut self.incoming {
             if let Some(buf) = incoming.fragment.take() {
-                let (start, token) = (incoming.filled, self.token(RECV_PAYLOAD));
+                let start = incoming.filled;
+                let token = self.token(RECV_PAYLOAD);
                 self.receiving = Some(RECV_PAYLOAD);
                 ring.submit(token, Op::Recv { fd, buf, start, all: true });
             }

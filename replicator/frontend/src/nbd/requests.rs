@@ -141,7 +141,8 @@ impl Requests {
         command: Command,
         device: &mut dyn BlockDevice,
     ) {
-        let (offset, len) = (request.offset, u64::from(request.len));
+        let offset = request.offset;
+        let len = u64::from(request.len);
         let op = match command {
             Command::Read => {
                 let count = (offset % BLOCK + len).div_ceil(MAX_IO) as u32;

@@ -170,7 +170,10 @@ fn handshakes_that_are_refused() {
     const FLAGS: &[u8] = &[0, 0, 0, 3];
     let old = [0u8; 4];
     let ok = |after: Vec<u8>| [FLAGS, &after].concat();
-    let (unsup, invalid, unknown, too_big) = (1 << 31 | 1, 1 << 31 | 3, 1 << 31 | 6, 1 << 31 | 9);
+    let unsup = 1 << 31 | 1;
+    let invalid = 1 << 31 | 3;
+    let unknown = 1 << 31 | 6;
+    let too_big = 1 << 31 | 9;
     let n = NAME.len() as u32;
     let cases: [(&str, Vec<u8>, &[u32], bool); 20] = [
         // What was sent, the option replies, whether the server then closes.
@@ -297,7 +300,8 @@ fn truncated_or_garbage_streams_close_the_connection() {
 fn unaligned_request_is_split_at_block_boundaries() {
     let mut pair = Pair::transmitting(false);
     pair.answering = false;
-    let (offset, len) = (BLOCK + 512, 2 << 20);
+    let offset = BLOCK + 512;
+    let len = 2 << 20;
     pair.exchange(&request(0, 0, offset, len));
     let payload: Vec<u8> = (0..len).map(|i| (i >> 9) as u8).collect();
     pair.exchange(&[request(1, 0, offset, len), payload.clone()].concat());
@@ -455,7 +459,8 @@ fn write_block(offset: u64) -> Vec<u8> {
 
 #[test]
 fn a_payload_is_awaited_from_its_header_to_its_last_byte() {
-    let (mut pair, write) = (Pair::transmitting(false), write_block(0));
+    let mut pair = Pair::transmitting(false);
+    let write = write_block(0);
     let (header, payload) = write.split_at(REQUEST_LEN);
     for (part, awaits) in [(header, true), (&payload[1..], true), (&payload[..1], false)] {
         pair.exchange(part);

@@ -444,8 +444,8 @@ pub fn succeed(program: &str, args: &[&str]) -> Option<String> {
         std::thread::sleep(Duration::from_millis(20));
         output = tool(program, args)?;
     }
-    let (stdout, stderr) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{program} {args:?}: {}\n{stdout}\n{stderr}", output.status);
     Some(stdout.into_owned())
 }

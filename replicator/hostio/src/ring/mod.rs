@@ -179,7 +179,8 @@ impl Ring {
     /// # Errors
     /// Only if the ring itself is broken.
     pub fn spin(&mut self, timeout: Duration, out: &mut Vec<Completion>) -> io::Result<()> {
-        let (begun, before) = (Instant::now(), out.len());
+        let begun = Instant::now();
+        let before = out.len();
         loop {
             self.push_backlog();
             let entered = self.enter_now();
@@ -242,7 +243,8 @@ impl Ring {
     fn reap(&mut self, out: &mut Vec<Completion>) {
         loop {
             let Some(entry) = self.uring.completion().next() else { return };
-            let (data, answer) = (entry.user_data(), entry.result());
+            let data = entry.user_data();
+            let answer = entry.result();
             if data == CANCEL {
                 continue;
             }
@@ -306,7 +308,8 @@ fn build(entries: u32) -> io::Result<IoUring> {
     let completions = entries.saturating_mul(4).max(64);
     let mut best = IoUring::builder();
     best.setup_clamp().setup_cqsize(completions).setup_submit_all();
-    let (mut single, mut coop) = (best.clone(), best.clone());
+    let mut single = best.clone();
+    let mut coop = best.clone();
     single.setup_single_issuer().setup_defer_taskrun().setup_coop_taskrun();
     coop.setup_coop_taskrun();
     let mut plain = IoUring::builder();

@@ -248,7 +248,8 @@ fn dropping_a_ring_cancels_its_operations() {
     {
         let mut ring = Ring::new(4).unwrap();
         for op in 0..64 {
-            let (fd, buf) = (fd.clone(), BufMut::with_len(4096));
+            let fd = fd.clone();
+            let buf = BufMut::with_len(4096);
             ring.submit(Token { owner: 0, op }, Op::Recv { fd, buf, start: 0, all: true });
         }
         ring.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
@@ -312,7 +313,8 @@ fn ring_sends_what_send_at_once_left_over() {
     use std::io::Read;
     let long: Vec<u8> = (0..4 << 20).map(|at: u32| (at % 251) as u8).collect();
     for parts in [&[&long[..]][..], &[b"head", &long, b"tail"]] {
-        let (mut ring, (fd, mut there)) = (Ring::new(8).unwrap(), pair());
+        let mut ring = Ring::new(8).unwrap();
+        let (fd, mut there) = pair();
         let mut bufs = vec![Buf::copy_of(b"short")];
         crate::net::send_at_once(&fd, &mut bufs);
         assert!(bufs.is_empty());
@@ -335,7 +337,8 @@ fn ring_sends_what_send_at_once_left_over() {
 #[test]
 fn spin_returns_on_timeout_or_completion() {
     use std::io::Write;
-    let (mut ring, mut out) = (Ring::new(8).unwrap(), Vec::new());
+    let mut ring = Ring::new(8).unwrap();
+    let mut out = Vec::new();
     let (fd, mut there) = pair();
     ring.submit(T, Op::Recv { fd, buf: BufMut::with_len(8), start: 0, all: false });
     ring.spin(Duration::from_millis(1), &mut out).unwrap();
@@ -366,7 +369,8 @@ fn an_idle_ring_is_not_in_iowait() {
             let (fd, peer) = pair();
             let (idle, is_idle) = std::sync::mpsc::channel();
             let thread = std::thread::spawn(move || {
-                let (mut ring, mut out) = (Ring::new(2).unwrap(), Vec::new());
+                let mut ring = Ring::new(2).unwrap();
+                let mut out = Vec::new();
                 ring.has_no_iowait &= !old_kernel;
                 ring.submit(T, Op::ReadAt { fd: file(1), offset: 0, buf: BufMut::with_len(1) });
                 assert_eq!(one(&mut ring).result, Ok(1));

@@ -23,7 +23,8 @@ impl Change {
             return OK;
         }
         if let Some(other) = state.group_by_name(name) {
-            let (existing, requested) = (other.to_string(), id.to_string());
+            let existing = other.to_string();
+            let requested = id.to_string();
             return Err(Refused::Conflict {
                 name: name.into(),
                 field: "id".into(),

@@ -39,7 +39,9 @@ impl Adoption {
     }
 
     fn record(&self, deleted_snapshots: Vec<SnapshotId>) -> Volume {
-        let (former, size, replica) = (self.former.as_ref(), self.found.size, self.found.replica);
+        let former = self.former.as_ref();
+        let size = self.found.size;
+        let replica = self.found.replica;
         let entry = Replica {
             replica,
             incarnation: self.incarnation,
@@ -98,7 +100,8 @@ impl Adoption {
 
 impl Change {
     pub(super) fn adopt_replica(&mut self, state: &mut State, adoption: &Adoption) -> Outcome {
-        let (volume, replica) = (adoption.volume, adoption.found.replica);
+        let volume = adoption.volume;
+        let replica = adoption.found.replica;
         if state.replica(replica).is_some_and(|(record, _)| record.volume == volume) {
             return OK;
         }
@@ -122,7 +125,8 @@ impl Change {
     }
 
     pub(super) fn adopt_snapshot(&mut self, state: &mut State, record: &Snapshot) -> Outcome {
-        let (found, snapshot) = (find(state, record.volume)?, record.snapshot);
+        let found = find(state, record.volume)?;
+        let snapshot = record.snapshot;
         if state.snapshots.contains_key(&snapshot) {
             return OK;
         }

@@ -91,7 +91,8 @@ impl Change {
         }
         let mut abandoned = Vec::new();
         for (volume, replica) in state.replicas_on(node) {
-            let (name, id) = (&volume.name, replica.replica);
+            let name = &volume.name;
+            let id = replica.replica;
             let needed = volume.isr.contains(&id) && !can_spare_absent_members(state, volume);
             if needed || state.snapshot_only_on(volume, id).is_some() {
                 let has_data =

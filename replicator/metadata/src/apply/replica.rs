@@ -88,7 +88,8 @@ impl Change {
         }
         let found = self.volume_for_spec_change(state, (volume, modified))?;
         found.constraints.allowed.clone_from(allowed);
-        let (about, message) = (Some((volume, found.epoch)), "new allowed topology".to_owned());
+        let about = Some((volume, found.epoch));
+        let message = "new allowed topology".to_owned();
         self.event(state, EventKind::VolumeModified, about, None, message);
         OK
     }
@@ -289,7 +290,9 @@ impl Change {
         sealed: Epoch,
     ) -> Outcome {
         let (found, entry) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
-        let (volume, epoch, node) = (found.volume, found.epoch, entry.node);
+        let volume = found.volume;
+        let epoch = found.epoch;
+        let node = entry.node;
         if !found.may_restore(entry, sealed) {
             let reason = "it has not failed, is an older image, or is being replaced".into();
             return Err(Refused::NotEligible { volume, replica, reason });
@@ -310,7 +313,9 @@ impl Change {
         paused: bool,
     ) -> Outcome {
         let (found, entry) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
-        let (volume, epoch, node) = (found.volume, found.epoch, entry.node);
+        let volume = found.volume;
+        let epoch = found.epoch;
+        let node = entry.node;
         if entry.paused == paused {
             return OK;
         }

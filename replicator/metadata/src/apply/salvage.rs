@@ -95,7 +95,8 @@ impl Change {
     ) -> Outcome {
         check_text("user", user, 256)?;
         check_size(from.size, from.size)?;
-        let (found, replica) = (find(state, volume)?, from.replica);
+        let found = find(state, volume)?;
+        let replica = from.replica;
         if found.lifecycle != Lifecycle::Live {
             return Err(not_live(found));
         }
@@ -126,7 +127,8 @@ impl Change {
         check_size(found.size, found.size)?;
         let ahead = state.replica(found.replica).filter(|(record, _)| found.is_ahead_of(record));
         let Some((record, &entry)) = ahead else { return OK };
-        let (record, replica) = (record.clone(), entry.replica);
+        let record = record.clone();
+        let replica = entry.replica;
         let volume = record.volume;
         // A member has everything that the metadata know of, and more. A replica that has left the
         // ISR has missed writes since the two histories parted, so neither may replace the other.
@@ -144,7 +146,8 @@ impl Change {
         let isr = record.isr.iter().copied().filter(|id| *id != replica).collect();
         let replicas =
             record.replicas.clone().into_iter().filter(|(id, _)| *id != replica).collect();
-        let (isr_version, epoch) = (record.isr_version.next(), record.epoch);
+        let isr_version = record.isr_version.next();
+        let epoch = record.epoch;
         self.put_volume(state, Volume { isr, isr_version, replicas, ..record });
         self.orphaned(state, (volume, epoch), &[entry]);
         OK
@@ -158,7 +161,8 @@ impl Change {
         (entry, from): (Replica, &FoundReplica),
         (kind, message): (EventKind, String),
     ) {
-        let (volume, epoch) = (record.volume, record.epoch.max(from.sealed).next());
+        let volume = record.volume;
+        let epoch = record.epoch.max(from.sealed).next();
         let orphans = orphaned_by_salvage(&record, from);
         let mut replicas = record.replicas.clone();
         replicas.retain(|_, replica| !orphans.contains(replica));

@@ -33,7 +33,8 @@ impl Spec<'_> {
                 && found.name == self.name
                 && found.state != SnapshotState::Deleting;
             if !same {
-                let (what, id) = ("snapshot id".into(), self.snapshot.to_string());
+                let what = "snapshot id".into();
+                let id = self.snapshot.to_string();
                 return Err(Refused::IdReused { what, id });
             }
             let existing = found.state == SnapshotState::Ready;

@@ -118,7 +118,8 @@ impl Spec<'_> {
             }
             Some(found) if found.state == SnapshotState::Ready => {
                 if self.size < found.size {
-                    let (size, source_size) = (self.size, found.size);
+                    let size = self.size;
+                    let source_size = found.size;
                     return Err(Refused::SmallerThanSource { size, source_size });
                 }
                 Ok(())
@@ -406,7 +407,8 @@ impl Change {
     ) -> Outcome {
         let found = find(state, volume)?;
         if found.lifecycle != Lifecycle::Populating {
-            let (found, needed) = ("complete or deleted".into(), "being populated".into());
+            let found = "complete or deleted".into();
+            let needed = "being populated".into();
             return Err(Refused::WrongState { volume, found, needed });
         }
         let about = Some((volume, found.epoch));
@@ -430,7 +432,8 @@ impl Change {
             Lifecycle::Deleting => return Ok(remaining),
             Lifecycle::SnapshotsOnly => return Ok(Done::Deleting { remaining: 0 }),
             Lifecycle::Live if only_if_incomplete => {
-                let (found, needed) = ("complete".to_owned(), "incomplete".to_owned());
+                let found = "complete".to_owned();
+                let needed = "incomplete".to_owned();
                 return Err(Refused::WrongState { volume, found, needed });
             }
             Lifecycle::Creating | Lifecycle::Populating | Lifecycle::Live => {}

@@ -95,7 +95,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         out: &mut Vec<Output>,
     ) -> Result<(), DriverError> {
         let metadata = snapshot.get_metadata();
-        let (index, term) = (metadata.index, metadata.term);
+        let index = metadata.index;
+        let term = metadata.term;
         let state = State::decode(&snapshot.data)
             .map_err(|source| DriverError::Unreadable { index, source })?;
         let membership = message::membership(metadata.get_conf_state());
@@ -129,7 +130,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     fn apply(&mut self, entries: Vec<Entry>, out: &mut Vec<Output>) -> Result<bool, DriverError> {
         let mut erase = false;
         for entry in entries {
-            let (index, term) = (entry.index, entry.term);
+            let index = entry.index;
+            let term = entry.term;
             let pending = self.number(&entry.context).and_then(|n| self.pending.remove(&n));
             let unreadable = |source| DriverError::Unreadable { index, source };
             match entry.get_entry_type() {
@@ -201,7 +203,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         if self.pending.is_empty() {
             return;
         }
-        let (leads, term) = (self.leads(), self.raw.raft.term);
+        let leads = self.leads();
+        let term = self.raw.raft.term;
         self.pending.retain(|_, pending| {
             let current = leads && pending.term == term;
             if !current {

@@ -32,7 +32,8 @@ impl Drain for ToTracing {
         // A value that cannot be formatted is simply left out.
         let _ = slog::KV::serialize(&record.kv(), record, &mut pairs);
         let _ = slog::KV::serialize(values, record, &mut pairs);
-        let (message, pairs) = (record.msg(), pairs.0);
+        let message = record.msg();
+        let pairs = pairs.0;
         match record.level() {
             Level::Critical | Level::Error => tracing::error!("raft: {message}{pairs}"),
             Level::Warning => tracing::warn!("raft: {message}{pairs}"),

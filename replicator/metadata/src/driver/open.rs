@@ -35,8 +35,9 @@ impl LogContents {
 
     /// A log that consists of a snapshot of `state`.
     pub(super) fn starting_at(state: &State) -> Result<Self, CodecError> {
-        let (index, term, membership) =
-            (state.applied, state.applied_term, state.membership.clone());
+        let index = state.applied;
+        let term = state.applied_term;
+        let membership = state.membership.clone();
         Ok(Self {
             hard_state: HardState { term, commit: index, ..HardState::default() },
             snapshot: LogSnapshot { index, term, membership, state: codec::encode(state)? },

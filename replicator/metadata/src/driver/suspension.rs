@@ -70,12 +70,14 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// Returns `message` if raft-rs may see it. raft-rs assumes that no log ever goes back in
     /// time, and panics or silently diverges otherwise.
     pub(super) fn screen(&mut self, mut message: Message) -> Result<Option<Message>, DriverError> {
-        let (ours, theirs) = (generation::of(self.raw.raft.term), generation::of(message.term));
+        let ours = generation::of(self.raw.raft.term);
+        let theirs = generation::of(message.term);
         // Every recovery supersedes generation 0. For any other, only the sender's lineage can tell.
         if ours == 0 {
             self.observe_term(message.term)?;
         }
-        let (term, log) = (self.raw.raft.term, &self.raw.raft.raft_log);
+        let term = self.raw.raft.term;
+        let log = &self.raw.raft.raft_log;
         if self.suspension().is_some() || theirs < ours || (theirs > ours && !self.is_new_node()) {
             return Ok(None);
         }
@@ -133,7 +135,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// Replaces the whole log with a snapshot of `state`; see [`super::Input::Reset`].
     pub(super) fn reset(&mut self, state: State, out: &mut Vec<Output>) -> Result<(), DriverError> {
         let term = self.raw.raft.term;
-        let (ours, theirs) = (generation::of(term), generation::of(state.applied_term));
+        let ours = generation::of(term);
+        let theirs = generation::of(state.applied_term);
         if theirs < ours || (theirs == ours && self.suspension().is_none()) {
             return Ok(());
         }
@@ -142,7 +145,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         let mut contents = LogContents::starting_at(&state)
             .map_err(|source| DriverError::Unreadable { index, source })?;
         // This member may already have voted in that term.
-        let (term, vote) = (term.max(state.applied_term), self.config.node.0);
+        let term = term.max(state.applied_term);
+        let vote = self.config.node.0;
         let hard_state = HardState { term, vote, ..contents.hard_state };
         contents.hard_state = hard_state;
         self.log.rewrite(&contents).map_err(DriverError::Log)?;

@@ -15,8 +15,11 @@ fn attached() -> Cluster {
 fn a_node_proposes_only_what_concerns_its_own_attachment_or_disk() {
     let mut cluster = attached();
     cluster.begin_snapshot(1, false);
-    let (volume, epoch, isr_version) = (VOLUME, Epoch(1), cluster.isr_version());
-    let (replica, snapshot) = (replica(2), snapshot(1));
+    let volume = VOLUME;
+    let epoch = Epoch(1);
+    let isr_version = cluster.isr_version();
+    let replica = replica(2);
+    let snapshot = snapshot(1);
     let [one, two] = [1, 2].map(|node| Some(BelongsTo(NodeId(node))));
     let leader_only = [Some(LeaderOnly); 3];
     let shrink = |epoch| Command::ShrinkIsr { volume, epoch, isr_version, remove: vec![replica] };

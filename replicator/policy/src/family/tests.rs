@@ -149,7 +149,8 @@ impl World {
 
     /// Carries out the leader's next action, if there is one. Releases come last, as they are delayed.
     fn act(&mut self, gone: &[Location]) -> bool {
-        let (pools, broken) = (self.pools(), BrokenPaths::new());
+        let pools = self.pools();
+        let broken = BrokenPaths::new();
         let state = self.cluster.state.clone();
         let targets = Targets::new(&state, &pools, &broken);
         let actions = replace::plan(&state, gone, &targets);
@@ -363,7 +364,8 @@ fn moved_replica_waits_briefly_for_the_relatives_that_a_drain_moves_next() {
     let mut world = World::new(&[2]);
     world.cluster.done(Command::SetPoolMode { at: location(2), mode: PoolMode::Cordoned });
     let first = world.cluster.state.volumes.values().next().unwrap();
-    let (volume, from) = (first.volume, *first.isr.first().unwrap());
+    let volume = first.volume;
+    let from = *first.isr.first().unwrap();
     let to = world.new_replica(3);
     world.cluster.done(Command::MoveReplica { volume, added: 0, from, to });
     world.cluster.done(Command::ReplicaReady { replica: to.replica });

@@ -27,7 +27,8 @@ fn path_is_blamed_only_if_a_comparable_exchange_succeeds() {
 
 #[test]
 fn state_changes_after_three_equal_findings_or_when_the_peer_is_down() {
-    let (mut cluster, mut checker) = (Cluster::new(), Checker::default());
+    let mut cluster = Cluster::new();
+    let mut checker = Checker::default();
     checker.next_round(&cluster.state, NodeId(1));
     let mut broken_after = |findings: &[Finding]| {
         for finding in findings {
@@ -47,7 +48,8 @@ fn state_changes_after_three_equal_findings_or_when_the_peer_is_down() {
 
 #[test]
 fn large_cluster_is_covered_with_bounded_work_and_resync_targets_first() {
-    let (mut cluster, mut checker) = (Cluster::new(), Checker::default());
+    let mut cluster = Cluster::new();
+    let mut checker = Checker::default();
     for node in 4..=100 {
         cluster.done(Command::RegisterNode(info(node)));
     }

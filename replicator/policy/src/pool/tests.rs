@@ -155,7 +155,9 @@ fn a_replaced_replica_is_deleted_where_it_was() {
 fn a_failed_replica_is_kept_and_is_restored_only_with_the_right_data() {
     let mut cluster = Cluster::new();
     cluster.volume(&[1]);
-    let (sealed, replica, reason) = (cluster.attach(1), replica(1), String::new);
+    let sealed = cluster.attach(1);
+    let replica = replica(1);
+    let reason = String::new;
     cluster.done(Command::ReplicaFailed { replica, reason: reason() });
     let right = [ReplicaInfo { sealed, ..present() }];
     let other = ReplicaInfo { sealed, incarnation: Incarnation::default(), ..present() };
@@ -214,7 +216,8 @@ fn snapshot_without_a_record_is_dropped_only_for_a_tombstone() {
 #[test]
 fn snapshot_needed_to_rejoin_the_isr_is_kept() {
     let (mut cluster, found) = with_snapshots();
-    let (epoch, isr_version) = (Epoch(1), cluster.isr_version());
+    let epoch = Epoch(1);
+    let isr_version = cluster.isr_version();
     let remove = vec![replica(1)];
     cluster.done(Command::ShrinkIsr { volume: VOLUME, epoch, isr_version, remove });
     cluster.snapshot(3, false);

@@ -106,7 +106,8 @@ impl World {
         }
         self.written.insert(volume, 0);
         let Volume { epoch, isr_version, isr, .. } = self.cluster.state.volumes[&volume].clone();
-        let (node, isr) = (user.map_or(placed[0].node, NodeId), isr.iter().map(in_sync).collect());
+        let node = user.map_or(placed[0].node, NodeId);
+        let isr = isr.iter().map(in_sync).collect();
         self.cluster.done(Command::BeginAttach {
             volume,
             node,
@@ -130,7 +131,8 @@ impl World {
         for _ in 0..seconds / 2 {
             self.seconds += 2;
             self.report();
-            let (state, now) = (self.cluster.state.clone(), self.now());
+            let state = self.cluster.state.clone();
+            let now = self.now();
             for action in self.table.replacements(&state, now) {
                 assert!(self.table.confirms(&state, action, now));
                 if let Action::Move { volume, from, to, .. } = action {
@@ -255,7 +257,8 @@ fn pod_gets_a_local_replica_unless_that_is_worse() {
         ),
     ];
     for (name, change, moved) in rows {
-        let (mut world, mut request) = (World::new(ON), on(&[1, 2], 10));
+        let mut world = World::new(ON);
+        let mut request = on(&[1, 2], 10);
         change(&mut world, &mut request);
         world.elect(Duration::ZERO);
         let volume = world.create(request, Some(3));
@@ -277,8 +280,8 @@ fn no_leader_undoes_an_operators_move_for_a_day() {
     let mut world = World::new(ON);
     let volume = world.create(on(&[1], 1), None);
     let state = &world.cluster.state;
-    let (from, to) =
-        (*state.volumes[&volume].isr.first().unwrap(), new_replica(state, location(2)));
+    let from = *state.volumes[&volume].isr.first().unwrap();
+    let to = new_replica(state, location(2));
     world.cluster.done(Command::MoveReplica { volume, added: 0, from, to });
     for (age, moved) in [(Duration::ZERO, 0), (RETURN_DELAY / 2, 0), (RETURN_DELAY, 1)] {
         world.elect(age);
@@ -290,7 +293,8 @@ fn no_leader_undoes_an_operators_move_for_a_day() {
 fn rebalancing_never_oscillates() {
     let mut total = 0;
     for seed in 0..60 {
-        let (mut rng, mut world) = (Rng::new(seed), World::new(ON));
+        let mut rng = Rng::new(seed);
+        let mut world = World::new(ON);
         for _ in 0..3 + rng.below(12) {
             let request = request(1 + rng.below(40), 1 + u32::try_from(rng.below(3)).unwrap());
             world.create(request, rng.one_in(2).then(|| 1 + rng.below(3)));

@@ -87,7 +87,8 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
         last_event: start,
         ..State::default()
     };
-    let (mut volumes, mut prefer) = (Vec::new(), request.prefer.clone());
+    let mut volumes = Vec::new();
+    let mut prefer = request.prefer.clone();
     for mut entry in merge::volumes(survivors, base, &state.nodes) {
         let Some(plan) = volume::recover(&mut entry, survivors, &state, &mut prefer) else {
             continue;

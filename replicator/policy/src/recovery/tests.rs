@@ -22,7 +22,8 @@ fn survivor(state: &State, node: u64) -> Inventory {
     let Update::Write(catalog) = update(state, location(node), None, &replicas) else {
         panic!("no catalog");
     };
-    let (catalogs, replicas) = ([(pool(node), catalog)].into(), [(pool(node), replicas)].into());
+    let catalogs = [(pool(node), catalog)].into();
+    let replicas = [(pool(node), replicas)].into();
     Inventory {
         info: info(node),
         term: 1,
@@ -202,7 +203,8 @@ fn recovered(state: &State, node: u64) -> Inventory {
 #[test]
 fn operator_chooses_between_separate_recoveries_however_many_each_side_had() {
     let before = Cluster::attached(&[1, 2]).state;
-    let (one, two) = (recovered(&before, 1), recovered(&before, 2));
+    let one = recovered(&before, 1);
+    let two = recovered(&before, 2);
     let twice = recovered(&two.state, 2);
     assert!(!twice.lineage().conflicts_with(two.lineage()));
     let without_log = Inventory { suspended: true, state: State::default(), ..two.clone() };

@@ -32,7 +32,8 @@ pub(super) fn recover(
         .filter(recorded)
         .cloned()
         .collect();
-    let (mut fate, mut notes) = (Fate::Intact, Vec::new());
+    let mut fate = Fate::Intact;
+    let mut notes = Vec::new();
     if !record.is_deleted() {
         if let Some(snapshot) = record.reverting_to() {
             notes.push(format!("its revert to snapshot {snapshot} may be incomplete; repeat it unless it had finished"));

@@ -66,7 +66,10 @@ fn attempt_of_another_leader_is_aborted() {
 fn revert_is_requested_until_it_is_done() {
     let mut cluster = taken(false);
     cluster.snapshot(2, true);
-    let (volume, epoch, instance, to) = (VOLUME, Epoch(1), ENGINE, snapshot(1));
+    let volume = VOLUME;
+    let epoch = Epoch(1);
+    let instance = ENGINE;
+    let to = snapshot(1);
     cluster.done(Command::Detach { volume, epoch, instance, clean: true });
     cluster.done(Command::BeginRevert {
         volume,

@@ -213,8 +213,8 @@ fn clone_prefers_the_pools_of_its_snapshot_and_needs_space_only_elsewhere() {
     let place = |repl, pinned, bytes| {
         let request =
             Request { size: GIB, repl, pinned, preferred: vec![NodeId(3)], ..Request::default() };
-        let (source, data) =
-            (&case.cluster.state.snapshots[&snapshot(1)], Data { bytes, sender: NodeId(1) });
+        let source = &case.cluster.state.snapshots[&snapshot(1)];
+        let data = Data { bytes, sender: NodeId(1) };
         let chosen = case.targets().place_clone(request, source, Some(data)).ok()?;
         Some(Vec::from_iter(chosen.iter().map(|at| at.node.0)))
     };
@@ -246,10 +246,8 @@ fn clone_uses_a_nearly_full_pool_only_if_no_other_can_take_it() {
     let mut case = Case::new();
     case.report(1, GIB * 3 / 4, &[(1, 4 * GIB)]);
     for (bytes, expected) in [(4 * GIB, [2, 3]), (20 * GIB, [2, 1])] {
-        let (request, data) = (
-            Request { size: GIB, repl: 2, ..Request::default() },
-            Data { bytes, sender: NodeId(2) },
-        );
+        let request = Request { size: GIB, repl: 2, ..Request::default() };
+        let data = Data { bytes, sender: NodeId(2) };
         let chosen = case.targets().place_clone(
             request,
             &case.cluster.state.snapshots[&snapshot(1)],

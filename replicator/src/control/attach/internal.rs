@@ -178,7 +178,9 @@ async fn take(
                 error => Status::aborted(error.to_string()),
             },
         )?;
-    let (epoch, isr_version, replicas) = (taken.epoch, taken.isr_version, taken.replicas);
+    let epoch = taken.epoch;
+    let isr_version = taken.isr_version;
+    let replicas = taken.replicas;
     let message = format!(
         "writes were held for {:.1} ms for snapshot {snapshot} on {} replicas",
         taken.pause.as_secs_f64() * 1e3,
@@ -267,7 +269,8 @@ pub(in crate::control) async fn release_dead(node: Arc<Node>) {
 /// Whether the engine in the record does not belong to this daemon. Devices that await resuming are
 /// protected by their running operation; those left for the next daemon by the `restarting` check.
 fn is_dead(node: &Node, state: &State, record: &Volume) -> bool {
-    let (volume, locals) = (record.volume, node.attachments.inner());
+    let volume = record.volume;
+    let locals = node.attachments.inner();
     let ours = |local: &Local| is_ours(state, volume, local.epoch, local.instance);
     !node.restarting() && !locals.get(&volume).is_some_and(ours)
 }

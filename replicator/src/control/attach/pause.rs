@@ -64,7 +64,8 @@ pub(in crate::control) async fn follow(node: Arc<Node>, volume: VolumeId, epoch:
             return;
         };
         if !core::mem::replace(&mut reported, true) {
-            let (volume_id, reason) = (volume.to_string(), ErrorCode::IoPaused.name().to_owned());
+            let volume_id = volume.to_string();
+            let reason = ErrorCode::IoPaused.name().to_owned();
             node.events.report(Notice {
                 volume_id,
                 reason,

@@ -24,7 +24,8 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
         if waits { waiting.insert(volume) } else { waiting.remove(&volume) }
     };
     let hand_over = |volume| {
-        let (node, waiting) = (Arc::clone(&node), Arc::clone(&waiting));
+        let node = Arc::clone(&node);
+        let waiting = Arc::clone(&waiting);
         async move {
             // Lock the volume, or the fd store could be left with an outdated device.
             let _operation = node.attachments.begin_queued(volume).await;

@@ -81,7 +81,8 @@ mod tests {
     /// A new attachment begins between reading the attachments and reading the state.
     #[test]
     fn attachment_is_never_checked_against_an_older_state() {
-        let (volume, epoch) = (VolumeId::default(), Epoch(1));
+        let volume = VolumeId::default();
+        let epoch = Epoch(1);
         let instance = EngineInstance(uuid::Uuid::from_u128(1));
         let attachments = Attachments::default();
         let state = || {

@@ -129,7 +129,8 @@ impl KernelNbd {
         let config = host.config;
         let backend = format!("{}{volume}", backends(config));
         let sockets = connect(host, volume, config.nbd_connections).await?;
-        let (grace, wanted) = (config.device_grace, backend.clone());
+        let grace = config.device_grace;
+        let wanted = backend.clone();
         let connections = sockets.len();
         let device = blocking("configure the kernel's nbd", move || {
             let spec = Spec {
@@ -183,7 +184,8 @@ impl KernelNbd {
         match waits.filter(|waits| *waits >= self.grace) {
             None => Ok(()),
             Some(waits) => {
-                let (waits, grace) = (waits.as_secs_f64(), self.grace.as_secs());
+                let waits = waits.as_secs_f64();
+                let grace = self.grace.as_secs();
                 let text = format!(
                     "it was not served for {waits:.1} s, and the kernel only waits {grace} s"
                 );
@@ -218,14 +220,16 @@ impl KernelNbd {
     /// Replaces dead sockets with `count` new ones.
     async fn link(&self, host: Host<'_>, volume: VolumeId, count: usize) -> Result<(), Status> {
         let sockets = connect(host, volume, count).await?;
-        let (device, backend) = (self.device.clone(), self.backend.clone());
+        let device = self.device.clone();
+        let backend = self.backend.clone();
         let reconnect = move || device.reconnect(&backend, &sockets);
         blocking("reconnect the kernel's nbd", reconnect).await
     }
 
     /// Atomically writes the note for the next daemon.
     pub(super) async fn keep(&self, note: &Note) -> Result<(), Status> {
-        let (path, text) = (self.note.clone(), note.text().map_err(Status::from)?);
+        let path = self.note.clone();
+        let text = note.text().map_err(Status::from)?;
         let served = self.unserved;
         let write = move || -> io::Result<()> {
             if let Some(directory) = path.parent() {
@@ -257,7 +261,8 @@ impl KernelNbd {
     }
 
     pub(super) async fn resize(&self, size: u64) -> Result<(), Status> {
-        let (device, backend) = (self.device.clone(), self.backend.clone());
+        let device = self.device.clone();
+        let backend = self.backend.clone();
         blocking("resize the kernel's nbd", move || device.resize(&backend, size)).await
     }
 

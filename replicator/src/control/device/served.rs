@@ -363,7 +363,8 @@ impl Device {
     /// Updates the note of a preserved device. A failure is only logged: its worst consequence is
     /// that the next daemon removes the device, if it starts before [`Self::hand_over`].
     pub(in crate::control) async fn note(&self, host: Host<'_>, device: PathBuf) {
-        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+        let fd_store = Arc::clone(host.fd_store);
+        let volume = self.volume;
         let note = self.to_note(device);
         let noted = match &self.nbd {
             Some(nbd) => nbd.keep(&note).await,
@@ -382,7 +383,8 @@ impl Device {
         if let Some(nbd) = &self.nbd {
             return nbd.is_kept();
         }
-        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+        let fd_store = Arc::clone(host.fd_store);
+        let volume = self.volume;
         let asked = move || Ok::<bool, HostError>(fd_store.keeps(volume));
         // After a timeout, assume that it is preserved. If it is not, it ends with this process
         // anyway.
@@ -413,7 +415,8 @@ impl Device {
             // A ublk device survives this process, so the fd store must keep its entry, marked as
             // failed.
             let note = Note { engines: BTreeSet::new(), ..self.to_note(ublk.0.path().to_owned()) };
-            let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+            let fd_store = Arc::clone(host.fd_store);
+            let volume = self.volume;
             if blocking("update the fd store", move || fd_store.note(volume, &note)).await.is_err()
             {
                 self.forget(host).await;
@@ -427,7 +430,8 @@ impl Device {
     }
 
     async fn forget(&self, host: Host<'_>) {
-        let (fd_store, volume) = (Arc::clone(host.fd_store), self.volume);
+        let fd_store = Arc::clone(host.fd_store);
+        let volume = self.volume;
         let forget = move || {
             fd_store.forget(volume);
             Ok::<(), HostError>(())

@@ -89,7 +89,8 @@ pub struct Disk {
 
 impl Disk {
     pub(super) fn new(config: PoolConfig, origin: Origin, data: PoolThread) -> Self {
-        let (closed, error) = (Some(PoolState::Failing), "it has not responded yet".into());
+        let closed = Some(PoolState::Failing);
+        let error = "it has not responded yet".into();
         let mut view = View { closed, error, boot: BootId(Uuid::new_v4()), ..View::default() };
         // This starts the backoff, and counts as no error.
         view.history.closed(true, boottime());

@@ -115,7 +115,8 @@ impl Disks {
 
     /// Checks that this node may use the pool `found` at `path`.
     pub(crate) fn check(&self, found: PoolId, path: &Path) -> Result<(), DiskError> {
-        let (state, is_open) = (self.meta.state(), |pool| self.of(pool).is_some());
+        let state = self.meta.state();
+        let is_open = |pool| self.of(pool).is_some();
         match mismatch(&state, self.config.node, (found, &path.to_string_lossy()), is_open) {
             None => Ok(()),
             Some(Mismatch::Foreign) => Err(self.foreign(found, path)),
@@ -141,7 +142,8 @@ impl Disks {
 
     /// The first disk whose path leads to the same device as `path`.
     pub(crate) async fn first_at(&self, path: &Path) -> Option<Arc<Disk>> {
-        let (disks, path) = (self.all(), path.to_owned());
+        let disks = self.all();
+        let path = path.to_owned();
         let same =
             move |it: &Arc<Disk>| it.config.path == path || is_same_device(&it.config.path, &path);
         blocking(|| Ok(disks.into_iter().find(same))).await.ok()?
@@ -157,7 +159,9 @@ impl Disks {
     }
 
     async fn try_open(&self, disk: &Arc<Disk>) -> Result<(), DiskError> {
-        let (path, cluster, before) = (disk.config.path.clone(), self.config.cluster, disk.view());
+        let path = disk.config.path.clone();
+        let cluster = self.config.cluster;
+        let before = disk.view();
         if let Some(other) = self.first_at(&path).await.filter(|it| !Arc::ptr_eq(it, disk)) {
             return Err(DiskError::Duplicate { path, other: other.config.path.clone() });
         }
@@ -185,7 +189,8 @@ impl Disks {
 
     /// Reserves the pool `id`, which was found on `disk`, for that disk.
     async fn claim(&self, disk: &Arc<Disk>, id: PoolId) -> Result<(), DiskError> {
-        let (state, path) = (self.meta.state(), &disk.config.path);
+        let state = self.meta.state();
+        let path = &disk.config.path;
         self.check(id, path)?;
         let recorded = state.nodes.get(&self.config.node).and_then(|node| node.pool(id));
         match disk.origin {

@@ -104,7 +104,9 @@ impl Disks {
 
     /// All disks, and then the pools on record for which there is none.
     pub(crate) fn entries(&self) -> Vec<Entry> {
-        let (state, node, disks) = (self.meta.state(), self.config.node, self.all());
+        let state = self.meta.state();
+        let node = self.config.node;
+        let disks = self.all();
         let needed = |pool| state.replicas_in(Location { node, pool }).next().is_some();
         let wanted = |pool: &PoolId| !self.removed.borrow().contains(pool) || needed(*pool);
         let mut pools: Vec<_> = disks.iter().map(|disk| disk.open_pool()).collect();

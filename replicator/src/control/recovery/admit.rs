@@ -30,7 +30,8 @@ pub(in crate::control) async fn admit(
     if !state.lineage.includes(generation) {
         return Err(Status::unavailable("this leader was recovered separately from the caller"));
     }
-    let (id, boots) = (info.node, info.pools.iter().map(|pool| pool.boot).collect());
+    let id = info.node;
+    let boots = info.pools.iter().map(|pool| pool.boot).collect();
     let owners: Vec<_> = info.pools.iter().filter_map(|pool| state.owner_of(pool.id)).collect();
     // A node that has a pool of its own replaces no other, and refuses their disks once it has a state.
     match owners.first().filter(|_| owners.iter().all(|owner| owner.node != id)) {

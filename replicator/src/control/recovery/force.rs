@@ -86,8 +86,11 @@ impl Recovery for RecoveryService {
 
 /// All that this node knows about the cluster.
 pub(in crate::control) async fn inventory(node: &Node) -> Inventory {
-    let (raft, state) = (node.meta.raft_status(), (*node.meta.state()).clone());
-    let (mut pools, mut catalogs, mut replicas) = (Vec::new(), BTreeMap::new(), BTreeMap::new());
+    let raft = node.meta.raft_status();
+    let state = (*node.meta.state()).clone();
+    let mut pools = Vec::new();
+    let mut catalogs = BTreeMap::new();
+    let mut replicas = BTreeMap::new();
     for pool in node.disks.pools() {
         let Some(disk) = node.disks.of(pool.id) else { continue };
         let Ok((catalog, present)) = catalog::read(&disk).await else { continue };
@@ -128,7 +131,8 @@ pub(super) fn client_at(node: &Node, address: SocketAddr, deadline: Duration) ->
 
 /// The inventories of this node and of all running nodes that any of them knows of, by id.
 async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
-    let (mut found, mut asked) = (vec![inventory(node).await], BTreeSet::new());
+    let mut found = vec![inventory(node).await];
+    let mut asked = BTreeSet::new();
     loop {
         let catalogs = found.iter().flat_map(|it| it.catalogs.values()).map(|it| &it.nodes);
         let lists = found.iter().map(|it| &*it.state.nodes).chain(catalogs);

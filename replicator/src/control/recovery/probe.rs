@@ -57,7 +57,8 @@ pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
 }
 
 fn unheard(node: &Node) -> BTreeSet<SocketAddr> {
-    let (state, leader) = (node.meta.state(), node.meta.raft_status().leader);
+    let state = node.meta.state();
+    let leader = node.meta.raft_status().leader;
     let unheard = |id: NodeId| match leader {
         None => true,
         Some(leader) if leader == node.config.node => {
@@ -74,7 +75,8 @@ fn unheard(node: &Node) -> BTreeSet<SocketAddr> {
 async fn probe(node: &Node, client: &Client) -> Option<(String, Lineage)> {
     let answer = client.view_cluster(ClusterView::Members).await.ok();
     let answer = answer.filter(|it| it.cluster_id == node.config.cluster.to_string())?;
-    let (ours, theirs) = (lineage(node).await, Lineage(answer.lineage.into_iter().collect()));
+    let ours = lineage(node).await;
+    let theirs = Lineage(answer.lineage.into_iter().collect());
     if theirs.includes(ours.generation()) {
         node.meta.observe_term(answer.term);
     }

@@ -27,7 +27,8 @@ pub(in crate::control) async fn check_log_against_pool(node: &Node) {
 
 /// Whenever this node is suspended, tries to rejoin until it succeeds.
 pub(in crate::control) async fn rejoin_when_suspended(node: Arc<Node>) {
-    let (mut status, mut logged) = (node.meta.watch_status(), String::new());
+    let mut status = node.meta.watch_status();
+    let mut logged = String::new();
     loop {
         let suspended = status.wait_for(|it| it.suspended.is_some()).await.map(|it| it.suspended);
         let Ok(Some(reason)) = suspended else { return };

@@ -22,7 +22,8 @@ const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
 impl ControlService {
     /// Waits for new heartbeats, which include what the caller has just written or deleted.
     pub(super) async fn await_reports(&self) -> Result<(), Status> {
-        let (heartbeats, since) = (&self.0.heartbeats, hostio::clock::boottime());
+        let heartbeats = &self.0.heartbeats;
+        let since = hostio::clock::boottime();
         self.leader_state().await?;
         let reported = async {
             loop {
@@ -64,7 +65,8 @@ impl ControlService {
         });
         let listed = async {
             let mut reader = SnapshotReader::new(&self.0, snapshot);
-            let (mut bytes, mut page) = (0, Some(0));
+            let mut bytes = 0;
+            let mut page = Some(0);
             while let Some(first) = page {
                 let (regions, next) = reader.regions(None, first).await.ok()?;
                 (bytes, page) = (bytes + regions.len() as u64 * REGION, next);

@@ -20,7 +20,8 @@ impl ControlService {
         term: u64,
         request: &api::GetClusterRequest,
     ) -> api::GetClusterResponse {
-        let (heartbeats, view) = (&self.0.heartbeats, request.view());
+        let heartbeats = &self.0.heartbeats;
+        let view = request.view();
         let mut response = api::GetClusterResponse::default();
         let shown = |id: &VolumeId| state.volumes.get(id).filter(is_shown);
         let selected = match view {
@@ -81,7 +82,8 @@ impl ControlService {
         let changes = state
             .changes_since(since.applied)
             .filter(|it| it.nodes.iter().all(|node| state.nodes.contains_key(node)))?;
-        let (mut ids, heartbeats) = (state.affected_by(changes), &self.0.heartbeats);
+        let mut ids = state.affected_by(changes);
+        let heartbeats = &self.0.heartbeats;
         ids.extend(since.impaired.iter().filter_map(|id| id.parse::<VolumeId>().ok()));
         ids.extend(heartbeats.failed_volumes(state));
         let full = state

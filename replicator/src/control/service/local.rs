@@ -65,7 +65,8 @@ impl ControlService {
         let node = &self.0;
         let state = node.meta.state();
         let raft = node.meta.raft_status();
-        let (mut pools, mut orphans) = (Vec::new(), Vec::new());
+        let mut pools = Vec::new();
+        let mut orphans = Vec::new();
         for entry in node.disks.entries() {
             pools.push(statistics::describe(node, &entry).await);
             orphans.extend(entry.disk.iter().flat_map(|disk| disk.orphans.borrow().clone()));
@@ -74,7 +75,8 @@ impl ControlService {
             .nodes
             .get(&node.config.node)
             .is_some_and(|record| record.status == NodeStatus::Up && record.info() == node.info());
-        let (mut attachments, mut tasks) = (Vec::new(), Vec::new());
+        let mut attachments = Vec::new();
+        let mut tasks = Vec::new();
         // Concurrent queries wake the data thread only once.
         let query = |volume| async move {
             (volume, tokio::join!(attach::describe(node, volume), node.data.engine_status(volume)))

@@ -119,7 +119,8 @@ impl Control for ControlService {
         audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
-        let (volume, size) = (validate::volume_id(&request.volume_id)?, request.size_bytes);
+        let volume = validate::volume_id(&request.volume_id)?;
+        let size = request.size_bytes;
         self.within(limit, self.expand(request), |state| waiting::expansion(state, volume, size))
             .await
     }
@@ -165,7 +166,8 @@ impl Control for ControlService {
         audit::about(&request, "volume", &request.get_ref().volume_id);
         let limit = limit(&request);
         let request = request.into_inner();
-        let (name, volume) = (request.name.clone(), request.volume_id.clone());
+        let name = request.name.clone();
+        let volume = request.volume_id.clone();
         let why =
             |_: &State| format!("snapshot {name:?} of volume {volume} is still being taken; retry");
         self.within(limit, self.create_snapshot_of(request), why).await

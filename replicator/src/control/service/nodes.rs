@@ -225,7 +225,8 @@ impl ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let node = validate::node_id("node", request.node)?;
         let step = validate::failover_step(request.step())?;
-        let (epoch, unix_ms) = (Epoch(request.epoch), request.unix_ms);
+        let epoch = Epoch(request.epoch);
+        let unix_ms = request.unix_ms;
         self.leader_state().await?;
         let note = Command::RecordFailover { volume, epoch, node, step, unix_ms };
         self.0.proposer.propose(note, COMMAND_TIMEOUT).await?;

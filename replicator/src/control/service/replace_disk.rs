@@ -29,7 +29,8 @@ pub(super) async fn run(
     if dry_run {
         return Ok(response);
     }
-    let (path, cluster) = (disk.config.path.clone(), node.config.cluster);
+    let path = disk.config.path.clone();
+    let cluster = node.config.cluster;
     let format = move || match data::existing_pool(&path, cluster)? {
         Some(new) if new.replaces(old) => Ok(new),
         _ => {
@@ -49,7 +50,8 @@ pub(super) async fn run(
 
 /// The disk at `device`, or without one the only disk that can be meant.
 async fn choose(node: &Node, device: &str) -> Result<Arc<Disk>, Status> {
-    let (name, all) = (&node.config.name, node.disks.all());
+    let name = &node.config.name;
+    let all = node.disks.all();
     let meant: Vec<_> = match device {
         "" => all.iter().filter(|it| all.len() == 1 || it.open_pool().is_none()).cloned().collect(),
         path => node.disks.first_at(path.as_ref()).await.into_iter().collect(),
@@ -68,7 +70,9 @@ async fn check_blank(node: &Node, disk: &Arc<Disk>) -> Result<PoolId, Status> {
         let _ = disk.watch().wait_for(|view| view.closed.is_some()).await;
         let _ = node.disks.attempt(disk).await;
     }
-    let (view, name, path) = (disk.view(), &node.config.name, disk.path());
+    let view = disk.view();
+    let name = &node.config.name;
+    let path = disk.path();
     let old = node.disks.pools().into_iter().find(|pool| pool.path == path);
     Err(Status::failed_precondition(match (view.closed, old) {
         (Some(PoolState::Blank), Some(old)) => return Ok(old.id),

@@ -40,7 +40,8 @@ impl ControlService {
         if record.is_deleted() {
             return Err(refused_status(&Refused::NoVolume { volume }));
         }
-        let (count, desired_class) = (repl.unwrap_or(record.repl), class.unwrap_or(record.class));
+        let count = repl.unwrap_or(record.repl);
+        let desired_class = class.unwrap_or(record.class);
         let mut constraints = record.constraints.clone();
         if let Some(allowed) = allowed.clone() {
             constraints = Constraints { allowed, ..constraints };
@@ -153,7 +154,8 @@ impl ControlService {
         }
         let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
         check_class(&state, record, old.location(), to)?;
-        let (added, from) = (record.added, old.replica);
+        let added = record.added;
+        let from = old.replica;
         let (to, _seed) = additional_replica(&self.0, volume, to).await;
         let command = Command::MoveReplica { volume, added, from, to };
         self.0.proposer.propose(command, COMMAND_TIMEOUT).await?;

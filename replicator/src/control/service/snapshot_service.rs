@@ -28,7 +28,8 @@ impl Snapshots for ControlService {
     ) -> Answer<GroupSnapshot> {
         audit::about(&request, "group", &request.get_ref().name);
         let CreateGroupSnapshotRequest { name, volume_ids } = request.into_inner();
-        let (name, volumes) = (validate::volume_name(name)?, sorted_members(&volume_ids)?);
+        let name = validate::volume_name(name)?;
+        let volumes = sorted_members(&volume_ids)?;
         // Spawned, so that a cancelled call leaves no member waiting at a barrier.
         let service = Self(Arc::clone(&self.0));
         let work = tokio::spawn(async move { service.create_group(&name, &volumes).await });

@@ -79,7 +79,8 @@ impl Transfer for ControlService {
         if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
             return Err(invalid("regions", beyond, &format!("less than {}", size / REGION)));
         }
-        let ((chunks, stream), node) = (mpsc::channel(READ_AHEAD), Arc::clone(&self.0));
+        let (chunks, stream) = mpsc::channel(READ_AHEAD);
+        let node = Arc::clone(&self.0);
         tokio::spawn(async move {
             if let Err(status) =
                 send_regions(&node, snapshot, regions, bandwidth_limit, list_lost, &chunks).await
@@ -104,7 +105,8 @@ impl Transfer for ControlService {
         entry.about("volume", volume);
         caller.check_volume(volume)?;
         let (size, from) = restored(&*self.state_for_restoring(volume).await?, volume, &begin)?;
-        let ((response, stream), service) = (mpsc::channel(1), Self(Arc::clone(&self.0)));
+        let (response, stream) = mpsc::channel(1);
+        let service = Self(Arc::clone(&self.0));
         tokio::spawn(async move {
             let result = match attach::restore(
                 &service.0,

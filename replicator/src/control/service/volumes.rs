@@ -113,7 +113,8 @@ impl ControlService {
         let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
         let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
         if spec.size < record.size {
-            let (size, source_size) = (spec.size, record.size);
+            let size = spec.size;
+            let source_size = record.size;
             return Err(refused_status(&Refused::SmallerThanSource { size, source_size }));
         }
         let (snapshot, own) = take(&self.0, volume, &Visibility::Hidden).await?;

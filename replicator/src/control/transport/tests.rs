@@ -155,7 +155,8 @@ async fn messages_arrive_in_order_with_their_sender() {
     for number in 0..100u8 {
         transport.send(NodeId(2), vec![number]);
     }
-    let (mut last, mut large) = (None, false);
+    let mut last = None;
+    let mut large = false;
     while last != Some(99) {
         let (_, message) = timeout(HANG_TIMEOUT, received.recv()).await.unwrap().unwrap();
         match message.len() {

@@ -133,7 +133,8 @@ fn flipped_bytes_never_yield_a_wrong_state() {
     let good = filled(dir.path());
     let path = database(dir.path());
     let db = path.join("db");
-    let (mut same, mut refused) = (0, 0);
+    let mut same = 0;
+    let mut refused = 0;
     let length = fs::metadata(&db).unwrap().len();
     let saved = fs::read(&db).unwrap();
     // Skip the zeros with which sled pads its segments.
@@ -181,7 +182,8 @@ fn garbage_database_is_set_aside() {
 /// Makes sled hang at the `at`th call of `what`, until the returned sender is dropped.
 fn hanging(what: Call, at: usize) -> (Gate, Sender<()>) {
     let (release, held) = channel::<()>();
-    let (held, left) = (Mutex::new(held), AtomicUsize::new(at));
+    let held = Mutex::new(held);
+    let left = AtomicUsize::new(at);
     let gate = move |call| {
         if call == what && left.fetch_sub(1, Ordering::Relaxed) == 1 {
             let _ = held.lock().unwrap().recv();

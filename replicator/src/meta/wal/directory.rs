@@ -127,7 +127,8 @@ impl Directory for RealDirectory {
     }
 
     fn create(&self, name: &str) -> io::Result<RealFile> {
-        let (path, reserve) = (self.path.join(name), Reserve::of(&self.path));
+        let path = self.path.join(name);
+        let reserve = Reserve::of(&self.path);
         let full = Filesystem::of(&self.path)?.available < Reserve::SPARE;
         // A spare is empty, and truncating it would free its space.
         let spare = full && reserve.take(&path);

@@ -316,7 +316,8 @@ impl Encoder {
         index: ReplicaIndex,
         rows: impl Iterator<Item = [u64; N]>,
     ) -> Option<u32> {
-        let (mut count_at, mut above) = (0, [0; N]);
+        let mut count_at = 0;
+        let mut above = [0; N];
         for (done, row) in rows.enumerate() {
             if done >= ROWS && row[0] != above[0] {
                 return Some(row[0] as u32);
@@ -401,7 +402,9 @@ impl Checkpoint {
         mut read: impl FnMut(Range<u64>) -> Result<BufMut, OpenError>,
         mut take: impl FnMut(ReplicaIndex, Entry) -> Result<(), &'static str>,
     ) -> Result<(), OpenError> {
-        let (mut buffer, mut done, mut crc) = (Vec::new(), 0, 0);
+        let mut buffer = Vec::new();
+        let mut done = 0;
+        let mut crc = 0;
         while done < self.body.len {
             let part = read(done..self.body.len)?;
             done += part.len() as u64;
@@ -436,7 +439,8 @@ fn decode_entry(from: &mut Reader<'_>) -> Option<(ReplicaIndex, Entry)> {
     if *from.0.first()? < MEMBER {
         return record::decode(&mut from.0).map(|(index, change)| (index, Entry::Change(change)));
     }
-    let (kind, index) = (from.u8()?, ReplicaIndex(from.u32()?));
+    let kind = from.u8()?;
+    let index = ReplicaIndex(from.u32()?);
     let entry = match kind {
         MEMBER => Entry::Member {
             relative: ReplicaIndex(from.u32()?),
@@ -478,7 +482,8 @@ fn decode_rows<const N: usize, T>(
     convert: impl Fn([u64; N]) -> T,
 ) -> Option<Vec<T>> {
     let count = usize::from(from.u8()?);
-    let (mut rows, mut row) = (Vec::with_capacity(count), [0; N]);
+    let mut rows = Vec::with_capacity(count);
+    let mut row = [0; N];
     for _ in 0..count {
         for number in &mut row {
             *number ^= from.varint()?;
@@ -506,7 +511,8 @@ mod tests {
 
     #[test]
     fn the_longest_entries_fit_in_the_space_reserved_for_them() {
-        let (leased, in_use) = (Some(Process::default()), Some(BootId::default()));
+        let leased = Some(Process::default());
+        let in_use = Some(BootId::default());
         let attrs = Attributes { leased, in_use, snapshots_only: true, ..Attributes::default() };
         let snapshot = Snapshot { snapshot: SnapshotId::default(), version: Version(1), size: 0 };
         let replica = |snapshots: &[Snapshot]| {

@@ -86,7 +86,8 @@ impl ChecksumPage {
     /// Encodes the words as the next version, with a sequence number of at least `sequence`. Returns
     /// the block, and the copy that must be durable before the other one is written.
     pub(crate) fn next_version(&mut self, pool: PoolId, page: u32, sequence: u64) -> (Buf, u64) {
-        let (sequence, first) = (sequence.max(self.sequence.saturating_add(1)), 1 - self.durable);
+        let sequence = sequence.max(self.sequence.saturating_add(1));
+        let first = 1 - self.durable;
         (self.sequence, self.durable) = (sequence, first);
         let header = Header { magic: MAGIC, crc: 0, sequence, page, first, pool: *pool.as_bytes() };
         let mut buf = BufMut::with_len(BLOCK as usize);
@@ -114,7 +115,8 @@ mod tests {
         assert_eq!((first, second), (1, 0));
         let misplaced = page.next_version(POOL, 4, 0).0;
         let foreign = page.next_version(PoolId::default(), 3, 0).0;
-        let (old, new) = (old.as_slice(), new.as_slice());
+        let old = old.as_slice();
+        let new = new.as_slice();
         let mut damaged = new.to_vec();
         damaged[2000] ^= 1;
         // The copies, the first word, and the copy to write next.

@@ -37,7 +37,8 @@ fn put(bytes: &mut [u8], at: usize, field: &[u8]) {
 /// whole device even if the pool does not, so that no tool offers the rest as free space.
 pub(crate) fn encode(pool: PoolId, size: u64, sector: usize) -> [Buf; 2] {
     let lba = |offset: u64| offset / sector as u64;
-    let (last, table_sectors) = (lba(size) - 1, lba(TABLE_BYTES as u64));
+    let last = lba(size) - 1;
+    let table_sectors = lba(TABLE_BYTES as u64);
     let usable = [lba(PARTITION_START), lba(size - LABEL_BYTES as u64) - 1].map(u64::to_le_bytes);
     let id = guid(*pool.as_bytes());
     let mut disk_id = id;

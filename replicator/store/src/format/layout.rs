@@ -257,7 +257,8 @@ impl Layout {
     pub(crate) fn body(&self, area: Area, at: u64) -> (u64, u64) {
         assert!(at < self.max_body(), "a checkpoint exceeds its area");
         let Geometry { checkpoint_blocks, stripe_blocks, group_pages, .. } = self.geometry;
-        let (first, stripe) = (bytes(checkpoint_blocks - 1), bytes(stripe_blocks));
+        let first = bytes(checkpoint_blocks - 1);
+        let stripe = bytes(stripe_blocks);
         let Some(at) = at.checked_sub(first) else {
             return (self.area(area) + BLOCK + at, first - at);
         };
@@ -302,7 +303,8 @@ impl Layout {
 
     /// Pool offset of a physical extent.
     pub(crate) fn extent_offset(&self, physical: PhysicalExtent) -> u64 {
-        let (group, nth) = (physical.0 / self.group_extents, physical.0 % self.group_extents);
+        let group = physical.0 / self.group_extents;
+        let nth = physical.0 % self.group_extents;
         self.extents_start + u64::from(group * self.group_stride + nth) * self.extent_size
     }
 
@@ -322,7 +324,8 @@ impl Layout {
     /// The physical extent that contains a pool offset, and the offset within it.
     pub(crate) fn physical_at(&self, offset: u64) -> (PhysicalExtent, u64) {
         let (place, within) = self.split(offset - self.extents_start);
-        let (group, nth) = (place / self.group_stride, place % self.group_stride);
+        let group = place / self.group_stride;
+        let nth = place % self.group_stride;
         (PhysicalExtent(group * self.group_extents + nth), within)
     }
 
@@ -394,7 +397,8 @@ mod tests {
     fn parts(layout: &Layout) -> Vec<(u64, u64)> {
         let mut parts = Vec::new();
         for copy in [0, 1] {
-            let (area, mut at) = (Area(copy), 0);
+            let area = Area(copy);
+            let mut at = 0;
             parts.push((layout.superblocks()[copy as usize], BLOCK));
             parts.push((layout.catalog(copy.into()), layout.catalog_bytes()));
             parts.push((layout.area(area), BLOCK));
@@ -419,7 +423,8 @@ mod tests {
     fn nothing_overlaps_and_nothing_moves_when_a_pool_grows() {
         for old in layouts().filter(|layout| layout.size < 1 << 40) {
             let new = old.resized(3 * old.size).unwrap();
-            let (before, after) = (parts(&old), parts(&new));
+            let before = parts(&old);
+            let after = parts(&new);
             assert!(before.iter().all(|part| after.binary_search(part).is_ok()));
             for (layout, mut parts) in [(old, before), (new, after)] {
                 parts.push((layout.superblocks()[2], BLOCK));

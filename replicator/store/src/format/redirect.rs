@@ -15,7 +15,8 @@ impl Bitmap {
     }
 
     pub(crate) fn set(&mut self, block: u8, present: bool) {
-        let (word, bit) = (&mut self.0[usize::from(block / 64)], 1 << (block % 64));
+        let word = &mut self.0[usize::from(block / 64)];
+        let bit = 1 << (block % 64);
         *word = if present { *word | bit } else { *word & !bit };
     }
 

@@ -59,7 +59,8 @@ impl CatalogWriter {
             |size, (len, append)| if append { size + len } else { len },
         );
 
-        let (size, limit) = (size as u64, self.layout.catalog_bytes() - HEADER as u64);
+        let size = size as u64;
+        let limit = self.layout.catalog_bytes() - HEADER as u64;
         if size > limit {
             let result = Err(StoreError::CatalogTooLarge { size, limit });
             return Some(Output::AdminDone { op, result });

@@ -68,7 +68,8 @@ impl Pool {
         data: &Buf,
         crcs: &BlockCrcs,
     ) {
-        let (layout, versions) = (self.state().layout(), self.state().versions(index));
+        let layout = self.state().layout();
+        let versions = self.state().versions(index);
         if !versions.has_holes() {
             return;
         }
@@ -106,7 +107,8 @@ impl Pool {
         for run in remaining.collect::<Vec<_>>().chunk_by(|a, b| a.0 == b.0 && a.1.precedes(b.1)) {
             let (index, first) = *run[0];
             self.commit(index, &Change::Confirmed { first, count: run.len() as u32 });
-            let (layout, versions) = (self.state().layout(), self.state().versions(index));
+            let layout = self.state().layout();
+            let versions = self.state().versions(index);
             if let Some(redirect) = versions.head_redirect(first.logical)
                 && versions.family().is_confirmed(&redirect)
                 && redirect.present.holes(layout.extent_blocks()).next().is_none()

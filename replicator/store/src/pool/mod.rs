@@ -104,7 +104,8 @@ impl Pool {
         boot: BootId,
         preallocated: bool,
     ) -> Self {
-        let (state, mut syncs) = (journal.state(), Syncs::default());
+        let state = journal.state();
+        let mut syncs = Syncs::default();
         state.replicas().for_each(|(index, _)| syncs.add_replica(index));
         Self {
             secret: journal.secret(),
@@ -399,7 +400,8 @@ impl Pool {
         out: &mut Vec<Output>,
     ) -> u32 {
         let all = data.len() as u64;
-        let (mut done, mut writes) = (0, 0);
+        let mut done = 0;
+        let mut writes = 0;
         while done < all
             && let Some((at, len)) = self.state().span(index, None, offset + done, all - done)
         {

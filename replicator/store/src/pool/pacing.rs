@@ -25,7 +25,8 @@ impl Pool {
 
     /// An upper bound of the checksum pages that a write to `parts` adds to the replica's write-back.
     fn newly_modified_pages(&self, index: ReplicaIndex, parts: &[(u64, u64)]) -> usize {
-        let (layout, versions) = (self.state().layout(), self.state().versions(index));
+        let layout = self.state().layout();
+        let versions = self.state().versions(index);
         let is_modified = |logical| {
             !versions.is_shared(logical)
                 && versions

@@ -184,7 +184,8 @@ mod tests {
 
     #[test]
     fn extent_is_arriving_only_in_its_replica_until_the_write_ends() {
-        let (mut redirected, (index, block)) = (RedirectedBlocks::default(), BLOCK);
+        let mut redirected = RedirectedBlocks::default();
+        let (index, block) = BLOCK;
         redirected.begin(BLOCK);
         assert!(redirected.arriving_in(block.logical).eq([index]));
         redirected.write_ended([BLOCK].into_iter());
@@ -195,7 +196,8 @@ mod tests {
     fn a_write_ends_however_many_blocks_are_written_and_syncing() {
         let block = |within| (BLOCK.0, LogicalBlock { within, ..BLOCK.1 });
         for (syncing, written) in (0..5).flat_map(|a| (0..5).map(move |b| (a, b))) {
-            let (mut redirected, all) = (RedirectedBlocks::default(), syncing + written);
+            let mut redirected = RedirectedBlocks::default();
+            let all = syncing + written;
             (0..=all).for_each(|within| redirected.begin(block(within)));
             redirected.write_ended((0..syncing).map(block));
             redirected.sync_began();

@@ -126,11 +126,13 @@ mod tests {
 
     #[test]
     fn speculative_sync_answers_a_flush_unless_a_write_finished_since() {
-        let (mut syncs, flush) = (Syncs::default(), Slab::default().insert(()));
+        let mut syncs = Syncs::default();
+        let flush = Slab::default().insert(());
         syncs.add_replica(REPLICA);
         for round in 0..6 {
             syncs.write_finished(REPLICA);
-            let (ahead, late) = (syncs.try_begin(false), round == 5);
+            let ahead = syncs.try_begin(false);
+            let late = round == 5;
             assert_eq!(ahead, round >= 4);
             if late {
                 syncs.write_finished(REPLICA);

@@ -251,11 +251,12 @@ fn log_blocks() {
             out[..bytes.len()].copy_from_slice(bytes);
         }
     };
-    let (one, two) = (records(6), {
+    let one = records(6);
+    let two = {
         let mut more = Vec::new();
         record::encode(ReplicaIndex(0), &changes()[6], &mut more);
         more
-    });
+    };
     let three = [block(40, 39, &one), block(41, 40, &two), block(42, 40, &[])].concat();
     run(&Target {
         name: "log blocks",
@@ -310,7 +311,8 @@ fn checkpoints() {
 
 #[test]
 fn pages_of_checksums() {
-    let (pool, used) = (kit::ids::POOL, PAGE_HEADER as usize + 400);
+    let pool = kit::ids::POOL;
+    let used = PAGE_HEADER as usize + 400;
     let mut page = ChecksumPage::decode(pool, 0, [Some(&[0; SIZE]); 2]);
     page.words[..100].fill(crc32c(&[0; SIZE]));
     let padded = |bytes: &[u8]| [bytes, &[0; SIZE][bytes.len()..]].concat();

@@ -213,7 +213,8 @@ fn write_label(disk: &mut dyn PoolDisk, pool: PoolId) -> Result<(), OpenError> {
 pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Pool, OpenError> {
     let Survey { mut superblock, stale, needs_label, .. } = survey(disk)?.writable()?;
     if superblock.cluster != options.cluster {
-        let (found, expected) = (superblock.cluster, options.cluster);
+        let found = superblock.cluster;
+        let expected = options.cluster;
         return Err(OpenError::OtherCluster { found, expected });
     }
     let other = |pool: &PoolId| *pool != superblock.pool && !planted(Bug::TrustSwappedPool);

@@ -170,7 +170,8 @@ impl<'a> OfflinePool<'a> {
     #[must_use]
     pub fn replicas(&self) -> Vec<OfflineReplica> {
         let describe = |(index, replica): (ReplicaIndex, &ReplicaState)| {
-            let (attrs, versions) = (replica.attrs(), self.state.versions(index));
+            let attrs = replica.attrs();
+            let versions = self.state.versions(index);
             let image = |version, size| Image { size, index, version };
             let snapshots = replica.snapshots().iter();
             OfflineReplica {
@@ -211,7 +212,8 @@ impl<'a> OfflinePool<'a> {
         let (mut data, unreadable) = disk::read_blocks(disk, start, len);
         let read_page = |at| disk::read(disk, at, BLOCK).ok().map(BufMut::freeze);
         let checksums = checksums.look_up((start, len), Some(data.as_slice()), read_page);
-        let (mut damaged, mut unverified) = (Vec::new(), 0);
+        let mut damaged = Vec::new();
+        let mut unverified = 0;
         for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {
             let at = start + index * BLOCK;
             let usable = unreadable.iter().all(|(bad, _)| *bad != index)

@@ -69,7 +69,8 @@ pub(super) fn log(
     first: Lsn,
     state: &mut PoolState,
 ) -> Result<(Lsn, Vec<u8>), OpenError> {
-    let (mut next, mut replayed) = (first, Vec::new());
+    let mut next = first;
+    let mut replayed = Vec::new();
     let mut ended = false;
     let mut buf = BufMut::zeroed(0);
     let mut unreadable = Vec::new();

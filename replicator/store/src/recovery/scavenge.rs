@@ -26,7 +26,8 @@ pub(super) fn scavenge(
     // The previous checkpoint and its log lead up to the active checkpoint.
     let previous = (1..=GENERATIONS_BEHIND)
         .map(|behind| (area.other(), Generation(generation.0.saturating_sub(behind))));
-    let (mut state, mut next) = (PoolState::new(layout), Lsn(0));
+    let mut state = PoolState::new(layout);
+    let mut next = Lsn(0);
     let mut blocks = BTreeMap::new();
     let mut durable = Lsn(0);
     for (area, generation) in [(area, generation)].into_iter().chain(previous) {
@@ -73,7 +74,8 @@ fn apply(state: &mut PoolState, index: ReplicaIndex, change: &Change) {
         // The record that created the replica is lost, so its index has to stand in for its ids.
         None => {
             let id = (u128::from(index.0) + 1).to_be_bytes();
-            let (volume, replica) = (VolumeId::from_bytes(id), ReplicaId::from_bytes(id));
+            let volume = VolumeId::from_bytes(id);
+            let replica = ReplicaId::from_bytes(id);
             let incarnation = Incarnation::default();
             Some(Change::Create { volume, replica, incarnation, size: end * unit, source: None })
         }

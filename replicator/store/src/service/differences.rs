@@ -28,7 +28,8 @@ pub(super) fn list(
         members.find_map(|member| state[member].version(Some(base))).ok_or(WireError::NoSnapshot)
     };
     let base = base.map(in_family).transpose()?;
-    let (layout, size) = (state.layout(), content.1);
+    let layout = state.layout();
+    let size = content.1;
     let mut listed: Vec<(u32, u64)> = Vec::new();
     if first as usize >= regions(size) {
         return Ok(Reply::Dirty { since: None, regions: listed, next: None });
@@ -62,7 +63,8 @@ fn changed_chunks(
     (version, size): Content,
     base: Option<Content>,
 ) -> u64 {
-    let (versions, layout) = (state.versions(index), state.layout());
+    let versions = state.versions(index);
+    let layout = state.layout();
     let region = layout.region_of(logical).0;
     let start = u64::from(logical.0) * layout.extent_size;
     let end = size.min(start + layout.extent_size);

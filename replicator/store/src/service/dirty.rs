@@ -73,7 +73,8 @@ impl DirtyBitmaps {
     /// Called before these bytes are discarded or zeroed. Unallocated extents do not change and are
     /// skipped; they are most of a typical trim.
     pub(super) fn zeroed(&mut self, state: &PoolState, index: ReplicaIndex, bytes: Range<u64>) {
-        let (map, layout) = (self.replicas.entry(index).or_default(), state.layout());
+        let map = self.replicas.entry(index).or_default();
+        let layout = state.layout();
         let logical_range = layout.logical_range(bytes.start, bytes.end);
         for (logical, _) in state.versions(index).mapped(None, logical_range) {
             let start = u64::from(logical.0) * layout.extent_size;
@@ -104,7 +105,8 @@ impl DirtyBitmaps {
         let map = self.replicas.entry(index).or_default();
         let mut all = map.regions(first);
         let regions = all.by_ref().take(LISTED_PER_STEP).collect();
-        let (since, next) = (map.last.filter(|_| map.complete), all.next());
+        let since = map.last.filter(|_| map.complete);
+        let next = all.next();
         Reply::Dirty { since, regions, next: next.map(|(region, _)| region) }
     }
 
@@ -146,10 +148,13 @@ mod tests {
 
     #[test]
     fn long_list_continues_where_the_first_page_ended() {
-        let (mut maps, index, page) =
-            (DirtyBitmaps::default(), ReplicaIndex(0), LISTED_PER_STEP as u64);
+        let mut maps = DirtyBitmaps::default();
+        let index = ReplicaIndex(0);
+        let page = LISTED_PER_STEP as u64;
         maps.written(index, REGION..(page + 3) * REGION);
-        let (mut listed, mut pages, mut first) = (Vec::new(), 0, Some(0));
+        let mut listed = Vec::new();
+        let mut pages = 0;
+        let mut first = Some(0);
         while let Some(Reply::Dirty { regions, next, .. }) = first.map(|at| maps.list(index, at)) {
             listed.extend(regions.iter().map(|(region, _)| u64::from(*region)));
             (pages, first) = (pages + 1, next);

@@ -70,7 +70,8 @@ impl Hashes {
 
     /// Returns the offset and length of the next block, or `None` when all have been started.
     pub(super) fn begin_block(&mut self) -> Option<(u32, u64)> {
-        let (at, bytes) = (self.next, (self.len - self.next).min(HASH_BLOCK as u32));
+        let at = self.next;
+        let bytes = (self.len - self.next).min(HASH_BLOCK as u32);
         self.next += bytes;
         (bytes > 0).then_some((at, bytes.into()))
     }

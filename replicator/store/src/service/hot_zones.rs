@@ -70,7 +70,8 @@ impl HotZones {
 
 /// Marks the regions of a zone that can be overwritten in place. Writes to the others do not wait.
 fn mark(pool: &mut Pool, index: ReplicaIndex, zone: u32, stamp: EraStamp) {
-    let (layout, versions) = (pool.state().layout(), pool.state().versions(index));
+    let layout = pool.state().layout();
+    let versions = pool.state().versions(index);
     let in_place = |region: &u32| {
         let start = u64::from(*region) * REGION;
         layout

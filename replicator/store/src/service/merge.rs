@@ -191,7 +191,8 @@ impl Merges {
     /// Returns whether the pool may have the redirect and sparse extents that `demand` adds. If not,
     /// wakes `op` later.
     pub(super) fn poll_limits(&mut self, pool: &Pool, demand: Demand, op: Key) -> bool {
-        let (state, redirects) = (pool.state(), demand.redirects as usize);
+        let state = pool.state();
+        let redirects = demand.redirects as usize;
         let sparse = if is_too_sparse(pool) { demand.unmapped as usize } else { 0 };
         let fits = state.redirects() + redirects <= state.layout().max_redirects()
             && state.sparse() + sparse <= MAX_SPARSE;
@@ -459,7 +460,8 @@ fn without_holes(pool: &Pool, index: FamilyIndex, of: &RedirectExtent, base: Buf
     let Some(present) = pool.state().family(index).and_then(|family| family.sparse_base(of)) else {
         return base;
     };
-    let (mut data, block) = (BufMut::copy_of(base.as_slice()), BLOCK as usize);
+    let mut data = BufMut::copy_of(base.as_slice());
+    let block = BLOCK as usize;
     for hole in present.holes(base.len() / block) {
         data.as_mut_slice()[hole * block..][..block].fill(0);
     }

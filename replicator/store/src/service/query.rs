@@ -35,7 +35,8 @@ pub(super) fn intents(
 
 /// Lists regions from `first` on in which any version of a replica has ever had data.
 fn ever_used(state: &PoolState, index: ReplicaIndex, first: u32) -> Reply {
-    let (replica, layout) = (&state[index], state.layout());
+    let replica = &state[index];
+    let layout = state.layout();
     let count = regions(replica.attrs().size) as u32;
     let (first, end) = (first.min(count), first.saturating_add(ALLOCATED_REGIONS).min(count));
     // Where it has no write-intent record, all versions of a clone still map what it inherited. Only the
@@ -83,7 +84,8 @@ pub(super) fn changed(
     let [Some(base), Some(snapshot)] = [base, snapshot].map(|id| state[index].find(id)) else {
         return Reply::Failed(WireError::NoSnapshot);
     };
-    let (versions, layout) = (state.versions(index), state.layout());
+    let versions = state.versions(index);
+    let layout = state.layout();
     let extent = |of: &Snapshot, at| {
         versions.physical_in(Some(of.version), layout.logical_at(at).0).filter(|_| at < of.size)
     };

@@ -30,7 +30,8 @@ pub(super) fn data(
     (offset, len): (u64, u32),
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
-    let (index, bytes) = (caller.replica, u64::from(len));
+    let index = caller.replica;
+    let bytes = u64::from(len);
     let (version, size) = pool.state()[index].version(snapshot).ok_or(WireError::NoSnapshot)?;
     if !in_bounds(offset, bytes, size) || bytes > MAX_IO {
         return Err(invalid("offset or length of a read"));
@@ -100,7 +101,8 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
     if op.error().is_some() || op.io() >= HASH_READS {
         return None;
     }
-    let (state, index) = (pool.state(), op.replica());
+    let state = pool.state();
+    let index = op.replica();
     let OpKind::Hash { offset, hashes } = op.kind_mut() else { return None };
     let found = state.replica(index).and_then(|of| of.version(hashes.snapshot()));
     loop {
@@ -109,9 +111,11 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
             op.fail(WireError::NoSnapshot);
             return None;
         };
-        let (mut done, mut reads) = (0, Vec::new());
+        let mut done = 0;
+        let mut reads = Vec::new();
         while done < bytes {
-            let (within, rest) = (at + done as u32, bytes - done);
+            let within = at + done as u32;
+            let rest = bytes - done;
             let from = *offset + u64::from(within);
             if let Some(span) = pool.span(index, version, from, rest) {
                 reads.push((within, span));

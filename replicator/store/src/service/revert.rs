@@ -17,7 +17,8 @@ pub(super) fn start(
     (snapshot, stamp): (SnapshotId, EraStamp),
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
-    let (index, replica) = (caller.replica, &pool.state()[caller.replica]);
+    let index = caller.replica;
+    let replica = &pool.state()[caller.replica];
     replica.find(snapshot).ok_or(WireError::NoSnapshot)?;
     if stamp <= replica.attrs().last_closed {
         return Err(invalid("a revert of a closed era"));

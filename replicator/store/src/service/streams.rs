@@ -54,7 +54,8 @@ impl Streams {
         };
         recent.ends[stream] = end;
         let state = &pool.state()[index];
-        let (last, count) = (((end - 1) / REGION) as u32, regions(state.attrs().size) as u32);
+        let last = ((end - 1) / REGION) as u32;
+        let count = regions(state.attrs().size) as u32;
         if last + NEAR >= count {
             return;
         }

@@ -141,8 +141,10 @@ pub(super) fn prepare_extents(
     {
         return false;
     }
-    let (layout, family) = (*pool.state().layout(), pool.state()[index].family());
-    let (mut extents, mut redirected) = (Demand::default(), 0);
+    let layout = *pool.state().layout();
+    let family = pool.state()[index].family();
+    let mut extents = Demand::default();
+    let mut redirected = 0;
     let can_zero = pool.space().can_zero();
     for &(from, to) in parts {
         if !pool.poll_confirmed(index, from..to, key) {

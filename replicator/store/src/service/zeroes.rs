@@ -26,7 +26,8 @@ pub(super) fn start(
 ) {
     let Some(op) = sessions.op(key) else { return };
     let OpKind::Zeroes { offset, len, stamp } = *op.kind() else { return };
-    let (index, end) = (op.replica(), offset + len);
+    let index = op.replica();
+    let end = offset + len;
     let layout = *pool.state().layout();
     let logical_range = layout.logical_range(offset, end);
     let Some(state) = pool.state().replica(index) else { return };

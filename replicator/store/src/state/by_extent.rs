@@ -192,7 +192,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map() {
-        let (mut map, mut model) = (ByExtent::default(), BTreeMap::new());
+        let mut map = ByExtent::default();
+        let mut model = BTreeMap::new();
         let mut random = fastrand::Rng::with_seed(1);
         for step in 0..20_000 {
             // Keys lie on both sides of page boundaries, and the pages alternately fill and empty.
@@ -225,7 +226,8 @@ mod tests {
 
     #[test]
     fn removing_entries_releases_memory() {
-        let (mut map, logical_range) = (ByExtent::default(), (0..100_000).map(LogicalExtent));
+        let mut map = ByExtent::default();
+        let logical_range = (0..100_000).map(LogicalExtent);
         assert!(logical_range.clone().all(|logical| map.insert(logical, 0, ())));
         logical_range.for_each(|logical| map.retain(logical, |_| false));
         assert!(map.is_empty() && map.pages.range(0..u32::MAX).next().is_none());

@@ -153,7 +153,8 @@ impl Family {
     pub(super) fn copy(&mut self, source: Version, index: ReplicaIndex) -> Version {
         let version = self.runs.copy(source);
         self.versions[source.0 as usize].1.exclusive = 0;
-        let (number, counts) = (version.0 as usize, self.counts(source));
+        let number = version.0 as usize;
+        let counts = self.counts(source);
         self.versions.resize(self.versions.len().max(number + 1), (index, counts));
         self.versions[number] = (index, counts);
         self.members.entry(index).or_insert(Member { head: version, mapped: counts.mapped });
@@ -370,7 +371,8 @@ impl Family {
         block: LogicalBlock,
         arriving: impl Fn(LogicalBlock) -> bool,
     ) -> Option<(PhysicalExtent, bool)> {
-        let (mut physical, mut top) = (self.runs.get(version, block.logical)?, true);
+        let mut physical = self.runs.get(version, block.logical)?;
+        let mut top = true;
         while let Some(holes) = self.holes(block.logical, physical) {
             if holes.present.has(block.within) && !(top && arriving(block)) {
                 return Some((physical, false));

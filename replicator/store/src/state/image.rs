@@ -30,7 +30,8 @@ pub(crate) struct StateImage {
 impl StateImage {
     /// Shares its memory with `state`, and is not affected by later changes of it.
     pub(crate) fn of(state: &PoolState) -> Self {
-        let (mut parts, replica) = (VecDeque::new(), |index| Arc::clone(&state.replicas[&index]));
+        let mut parts = VecDeque::new();
+        let replica = |index| Arc::clone(&state.replicas[&index]);
         for family in state.families.values() {
             let mut family = Arc::clone(family);
             // The format has no removed versions. This can take long, so checkpoints avoid it.
@@ -56,7 +57,9 @@ impl StateImage {
     /// Encodes the next few entries. Returns false if there are no more.
     pub(crate) fn encode_some(&mut self, out: &mut Encoder) -> bool {
         let Some((index, family, part)) = self.parts.front() else { return false };
-        let (index, runs, from) = (*index, family.runs(), std::mem::take(&mut self.next));
+        let index = *index;
+        let runs = family.runs();
+        let from = std::mem::take(&mut self.next);
         match part {
             Part::Replica(replica) => {
                 let member = (family.representative(), family.members()[&index].mapped);
@@ -173,7 +176,8 @@ impl PoolState {
         let family = |index| {
             self.replica(index).map(ReplicaState::family).ok_or(Contradiction("no such replica"))
         };
-        let (own, other) = (family(index)?, family(relative)?);
+        let own = family(index)?;
+        let other = family(relative)?;
         let is_new =
             self.families[&own].runs().order().len() == 1 && self.families[&own].occupied() == 0;
         require(is_new && relative <= index, "invalid family")?;

@@ -238,7 +238,8 @@ impl PoolState {
         &self,
         index: ReplicaIndex,
     ) -> impl Iterator<Item = PhysicalExtent> {
-        let (replica, versions) = (&self[index], self.versions(index));
+        let replica = &self[index];
+        let versions = self.versions(index);
         let per_region = (REGION / self.layout.extent_size) as u32;
         replica
             .intents(Region(0))
@@ -383,7 +384,8 @@ impl PoolState {
             Change::Snapshot { .. } => require(self.can_snapshot(index), "too many snapshots")?,
             _ => {}
         }
-        let (layout, from) = (self.layout, out.freed.len());
+        let layout = self.layout;
+        let from = out.freed.len();
         self.modify(index, |replica, family, used| {
             replica.apply(index, change, (family, used), &layout, out)?;
             used.free(&out.freed[from..]);
@@ -421,7 +423,8 @@ impl PoolState {
     ) -> Result<(), Contradiction> {
         require(size_is_valid(attrs.size), "invalid replica size")?;
         // A new index exceeds those of all replicas, and no family's index exceeds those of its members.
-        let (mut family, regions) = (FamilyIndex(index.0), layout::regions(attrs.size));
+        let mut family = FamilyIndex(index.0);
+        let regions = layout::regions(attrs.size);
         require(self.replica(index).is_none() && self.family(family).is_none(), "replica exists")?;
         let fits = (self.replicas.len() as u32) < types::max_replicas(self.layout.capacity());
         require(fits && self.has_capacity(regions), "the provisioning limit is exceeded")?;
@@ -455,7 +458,8 @@ impl PoolState {
         let family = Arc::make_mut(self.families.get_mut(&replica.family).ok_or(missing)?);
         let totals =
             |of: &Family| [of.with_holes(false).len(), of.with_holes(true).len(), of.splits()];
-        let (before, snapshots) = (totals(family), replica.snapshots.len() as u32);
+        let before = totals(family);
+        let snapshots = replica.snapshots.len() as u32;
         let result = change(replica, family, &mut self.used);
         let after = if family.members().is_empty() { [0; 3] } else { totals(family) };
         self.redirects = self.redirects + after[0] - before[0];

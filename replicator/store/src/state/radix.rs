@@ -108,7 +108,8 @@ impl<T: Copy + Default + PartialEq> SparseArray<T> {
 
     /// Sets many values, with one lookup for neighbours. Returns whether they were all unset before.
     pub(crate) fn fill<K: Copy>(&mut self, rows: &[(K, T)], index: impl Fn(K) -> u32) -> bool {
-        let (none, mut unset) = (T::default(), true);
+        let none = T::default();
+        let mut unset = true;
         let leaves = rows.chunk_by(|a, b| index(a.0) / WIDTH == index(b.0) / WIDTH);
         for rows in leaves.filter(|rows| rows.iter().any(|row| row.1 != none)) {
             let leaf =
@@ -145,13 +146,16 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_map_and_clones_do_not_change() {
-        let (mut array, mut model) = (SparseArray::default(), BTreeMap::new());
+        let mut array = SparseArray::default();
+        let mut model = BTreeMap::new();
         let mut earlier = (array.clone(), model.clone());
         let mut random = fastrand::Rng::with_seed(1);
         for step in 0..5000_u32 {
             // Indices lie on both sides of node boundaries, and nodes alternately fill and empty.
             let mut index = || random.u32(1..4) * 3 * WIDTH * FANOUT as u32 - 2 + random.u32(..4);
-            let (at, end, value) = (index(), index(), step / 100 % 2 * step);
+            let at = index();
+            let end = index();
+            let value = step / 100 % 2 * step;
             array.set(at, value);
             model.insert(at, value);
             model.retain(|_, value| *value != 0);

@@ -172,7 +172,8 @@ impl Runs {
         if self.status(version) != Status::Live {
             return None;
         }
-        let (rank, earlier) = (self.rank(version), self.earlier.of(logical));
+        let rank = self.rank(version);
+        let earlier = self.earlier.of(logical);
         let run = earlier.get(earlier.partition_point(|(last, _)| self.rank(*last) < rank));
         run.map_or_else(|| self.last.get(logical.0), |(_, mapping)| *mapping).get()
     }
@@ -182,7 +183,8 @@ impl Runs {
         &self,
         logical: LogicalExtent,
     ) -> impl Iterator<Item = (Range<usize>, Mapping)> {
-        let (earlier, mut start) = (self.earlier.of(logical), 0);
+        let earlier = self.earlier.of(logical);
+        let mut start = 0;
         (0..=earlier.len()).map(move |run| {
             let (end, mapping) = match earlier.get(run) {
                 Some((last, mapping)) => (self.rank(*last) + 1, *mapping),
@@ -230,7 +232,8 @@ impl Runs {
     }
 
     pub(super) fn set(&mut self, version: Version, logical: LogicalExtent, to: Mapping) {
-        let (rank, mut row) = (self.rank(version), Row::new());
+        let rank = self.rank(version);
+        let mut row = Row::new();
         for (ranks, mapping) in self.runs(logical) {
             if ranks.contains(&rank) {
                 if ranks.start < rank {
@@ -305,7 +308,8 @@ impl Runs {
 
     /// Must precede the runs.
     pub(super) fn restore_rank(&mut self, version: Version, rank: usize) -> bool {
-        let (present, valid) = (self.rank(version), rank < self.order.len() && self.splits() == 0);
+        let present = self.rank(version);
+        let valid = rank < self.order.len() && self.splits() == 0;
         if valid {
             self.order.swap(present, rank);
             [present, rank].into_iter().for_each(|rank| self.renumber(rank..rank + 1));

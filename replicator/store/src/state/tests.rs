@@ -81,8 +81,8 @@ impl Model {
             self.maps.insert((ReplicaIndex(step), None), Map::new());
             return Some(create(None));
         };
-        let (map, logical) =
-            (self.maps[&(index, snapshot)].clone(), LogicalExtent(random.u32(LOGICAL)));
+        let map = self.maps[&(index, snapshot)].clone();
+        let logical = LogicalExtent(random.u32(LOGICAL));
         let change = match (random.u32(..20), snapshot) {
             (0, _) => {
                 self.maps.retain(|(of, _), _| *of != index);
@@ -143,8 +143,8 @@ impl Model {
     /// Compares what must be exact even during a cleanup.
     fn compare_maps(&self, state: &PoolState) {
         for (&(index, snapshot), map) in &self.maps {
-            let (versions, version) =
-                (state.versions(index), state[index].version(snapshot).unwrap().0);
+            let versions = state.versions(index);
+            let version = state[index].version(snapshot).unwrap().0;
             assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
             assert!(
                 snapshot.is_some()
@@ -181,8 +181,8 @@ impl Model {
         let used = (0..state.layout.extents).map(PhysicalExtent).filter(|it| state.is_used(*it));
         assert_eq!((used.collect(), state.redirects()), (self.needed(), self.bases.len()));
         for (&(index, snapshot), map) in &self.maps {
-            let (versions, version) =
-                (state.versions(index), state[index].version(snapshot).unwrap().0);
+            let versions = state.versions(index);
+            let version = state[index].version(snapshot).unwrap().0;
             let exclusive = map.values().filter(|it| self.users(**it) == 1).count() as u32;
             assert_eq!(versions.counts(version), Counts { mapped: map.len() as u32, exclusive });
             let own = self
@@ -198,9 +198,11 @@ impl Model {
 }
 
 fn through_a_checkpoint(state: &PoolState) -> PoolState {
-    let (mut image, mut encoder) = (StateImage::of(state), Encoder::default());
+    let mut image = StateImage::of(state);
+    let mut encoder = Encoder::default();
     while image.encode_some(&mut encoder) {}
-    let (body, mut restored) = (encoder.take(1 << 20), PoolState::new(state.layout));
+    let body = encoder.take(1 << 20);
+    let mut restored = PoolState::new(state.layout);
     let checkpoint = Checkpoint { first_lsn: Lsn(0), body: encoder.body() };
     let take = |index, entry| restored.restore(index, entry).map_err(|it| it.0);
     checkpoint.entries(|_| Ok(BufMut::copy_of(body.as_slice())), take).unwrap();
@@ -218,10 +220,13 @@ fn empty_state() -> PoolState {
 
 #[test]
 fn versions_behave_like_separate_maps() {
-    let (mut state, mut model) = (empty_state(), Model::default());
+    let mut state = empty_state();
+    let mut model = Model::default();
     let mut random = fastrand::Rng::with_seed(1);
     for step in 0..30_000 {
-        let (needed, writable, mut out) = (model.needed(), model.writable(), Released::default());
+        let needed = model.needed();
+        let writable = model.writable();
+        let mut out = Released::default();
         let Some((index, change)) = model.change(step, &mut random, &state) else { continue };
         state.apply(index, &change, &mut out).unwrap();
         out.freed.sort_unstable();
@@ -240,11 +245,16 @@ fn versions_behave_like_separate_maps() {
 /// `replayed` is what recovery would make of the same records.
 #[test]
 fn changes_during_a_cleanup_give_the_same_state_as_after_it() {
-    let (mut state, mut replayed, mut model) = (empty_state(), empty_state(), Model::default());
+    let mut state = empty_state();
+    let mut replayed = empty_state();
+    let mut model = Model::default();
     let mut random = fastrand::Rng::with_seed(2);
-    let (mut overlaps, mut completions) = (0, 0);
+    let mut overlaps = 0;
+    let mut completions = 0;
     for step in 0..40_000 {
-        let (needed, writable, mut out) = (model.needed(), model.writable(), Released::default());
+        let needed = model.needed();
+        let writable = model.writable();
+        let mut out = Released::default();
         let Some((index, change)) = model.change(step, &mut random, &state) else { continue };
         overlaps += u32::from(state.is_sweeping());
         state.apply_without_cleanup(index, &change, &mut out).unwrap();

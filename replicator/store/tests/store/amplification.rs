@@ -103,7 +103,9 @@ impl Counted {
     }
 
     fn run(&mut self, input: Input) -> Option<Reply> {
-        let (mut inputs, mut out, mut answer) = (VecDeque::from([input]), Vec::new(), None);
+        let mut inputs = VecDeque::from([input]);
+        let mut out = Vec::new();
+        let mut answer = None;
         while let Some(input) = inputs.pop_front() {
             self.store.step(self.now, input, &mut out);
             for output in out.drain(..) {

@@ -87,7 +87,8 @@ fn an_interrupted_wipe_can_be_repeated_and_leaves_no_metadata() {
 
 #[test]
 fn appending_writes_a_segment_until_the_area_is_full() {
-    let (mut node, mut expected) = (with_catalog(), vec![7; 20_000]);
+    let mut node = with_catalog();
+    let mut expected = vec![7; 20_000];
     for round in 1..=40 {
         node.admin(Admin::AppendCatalog { bytes: vec![8; 600] }).unwrap();
         expected.extend([8; 600]);

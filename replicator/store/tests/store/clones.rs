@@ -23,7 +23,8 @@ fn source(mebibytes: u64) -> (Node, SessionId) {
 }
 
 pub fn request(n: u8, snapshot: SnapshotId, size: u64) -> Admin {
-    let (volume, incarnation) = (volume(n), incarnation(n));
+    let volume = volume(n);
+    let incarnation = incarnation(n);
     Admin::CloneReplica {
         volume,
         replica: replica(n),

@@ -18,7 +18,8 @@ fn ten_thousand_overwrites_are_one_disk_write_each() {
     let mut node = Node::new(16 * MIB);
     node.create(1, MIB);
     let (session, _) = node.attach(1, 1, Role::Engine);
-    let (mut rng, block) = (Rng::new(1), filled(BLOCK, 7));
+    let mut rng = Rng::new(1);
+    let block = filled(BLOCK, 7);
     for extent in (0..MIB).step_by(64 << 10) {
         assert_eq!(node.write(session, extent, block.clone(), 1), Reply::Done);
     }
@@ -42,6 +43,7 @@ fn more_extents_are_kept_ready_only_for_a_fast_writer() {
         }
         node.store.stats().ready_extents
     };
-    let (slowly, quickly) = (ready(10), ready(1));
+    let slowly = ready(10);
+    let quickly = ready(1);
     assert!(slowly <= 256 && quickly > 384, "{slowly}, {quickly}");
 }

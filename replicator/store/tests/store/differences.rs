@@ -88,7 +88,9 @@ fn long_list_continues_at_the_next_region() {
     for region in 0..regions {
         node.write(session, region * MIB, data.clone(), 1);
     }
-    let (mut listed, mut pages, mut next_page) = (Vec::new(), 0, Some(0));
+    let mut listed = Vec::new();
+    let mut pages = 0;
+    let mut next_page = Some(0);
     while let Some(first) = next_page {
         let reply = node.ask(session, Request::Differences { snapshot: None, base: None, first });
         let Reply::Dirty { regions, next, .. } = reply else { panic!("{reply:?}") };

@@ -145,7 +145,8 @@ fn a_failed_pool_acknowledges_no_seal() {
     assert_eq!(node.take(two, seal), None);
     // Another replica's work breaks the pool.
     node.fail(|_| Some(5));
-    let (volume, incarnation) = (crate::node::volume(2), crate::node::incarnation(2));
+    let volume = crate::node::volume(2);
+    let incarnation = crate::node::incarnation(2);
     let admin = Admin::CreateReplica { volume, replica: replica(2), incarnation, size: MIB };
     node.step(store::Input::Admin { op: 1, admin });
     node.complete_all();

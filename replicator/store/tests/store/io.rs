@@ -228,7 +228,9 @@ fn discards_read_as_zeros_free_space_and_record_intents() {
         assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
         let allocated = |node: &Node| node.store.replicas()[0].allocated;
         assert_eq!(allocated(&node), 2 * MIB);
-        let (offset, len, era) = (MIB - 4096, 7 * MIB + 4096 - (60 << 10), Era(2));
+        let offset = MIB - 4096;
+        let len = 7 * MIB + 4096 - (60 << 10);
+        let era = Era(2);
         let request = if zeroes {
             Request::WriteZeroes { offset, len, era }
         } else {

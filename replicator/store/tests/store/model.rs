@@ -253,7 +253,8 @@ impl Model {
 
     fn send(&mut self, at: usize, request: Request, pending: Pending) {
         let volume = &self.volumes[at];
-        let (session, n) = (volume.session.unwrap(), volume.n);
+        let session = volume.session.unwrap();
+        let n = volume.n;
         let seq = self.node.unique();
         self.pending.insert((session, seq), (n, pending));
         self.node.step(Input::Request { session, seq, request });
@@ -427,7 +428,8 @@ impl Model {
         let blocks = &self.volumes[at].blocks;
         let count = 1 + self.rng.below(longest.min(blocks.len() as u64));
         let first = self.rng.below(blocks.len() as u64 - count + 1);
-        let (first, count) = (first as usize, count as usize);
+        let first = first as usize;
+        let count = count as usize;
         let free = blocks[first..first + count].iter().all(|block| !block.busy);
         free.then_some((first, count))
     }
@@ -461,7 +463,8 @@ impl Model {
         let Some((first, count)) = self.range(at, longest) else { return };
         let id = self.id();
         self.begin(at, first, count, 0, id);
-        let (offset, len) = (first as u64 * BLOCK, count as u64 * BLOCK);
+        let offset = first as u64 * BLOCK;
+        let len = count as u64 * BLOCK;
         let era = Era(self.volumes[at].era);
         let request = if self.rng.one_in(2) {
             Request::Discard { offset, len, era }
@@ -538,7 +541,8 @@ impl Model {
         }
         let last = self.acked(at);
         let request = Request::Close { clean: true };
-        let (session, before) = (self.volumes[at].session.unwrap(), self.node.unique());
+        let session = self.volumes[at].session.unwrap();
+        let before = self.node.unique();
         self.send(at, request, Pending::Flush { last, closes_era: None, close: true });
         if self.rng.one_in(2) {
             while self.pending.range((session, before)..(session, u64::MAX)).next().is_some() {
@@ -609,7 +613,8 @@ impl Model {
     /// Every region that changed since the last closed era must have a later write-intent record
     /// (R19).
     fn check_intents(&mut self, at: usize, closed: EraStamp) {
-        let (session, n) = (self.volumes[at].session.unwrap(), self.volumes[at].n);
+        let session = self.volumes[at].session.unwrap();
+        let n = self.volumes[at].n;
         assert!(closed >= self.volumes[at].surely_closed, "volume {n} forgot a closed era");
         let seq = self.node.send(session, Request::Intents { above: closed, first: 0 });
         let Some(Reply::Regions { regions, next: None }) = self.node.take(session, seq) else {
@@ -643,7 +648,8 @@ impl Model {
 
 fn run(seed: u64) -> (u64, u64) {
     let mut model = Model::new(seed, seed % 5 >= 3);
-    let (mut full, mut checkpoints) = (0, 0);
+    let mut full = 0;
+    let mut checkpoints = 0;
     for _ in 0..6 {
         for _ in 0..20 + model.rng.below(250) {
             model.act();
@@ -673,7 +679,8 @@ fn random_work_survives_crashes() {
         (Some(seed), _) => vec![seed],
         (None, count) => (1..=count.unwrap_or(kit::share(30))).collect(),
     };
-    let (mut full, mut checkpoints) = (0, 0);
+    let mut full = 0;
+    let mut checkpoints = 0;
     let many = seeds.len() > 1;
     for seed in seeds {
         // Shown when the test fails: HOLDFAST_SEED replays it alone.

@@ -92,7 +92,8 @@ fn a_pool_survives_without_its_start_and_its_end_even_on_an_expanded_device() {
     for size in [16 * MIB, 40 * MIB] {
         let (mut node, whole) = used();
         let superblocks = node.disk.find(b"HOLDFAST");
-        let (from, len) = (superblocks[1], (superblocks[2] - superblocks[1]) as usize);
+        let from = superblocks[1];
+        let len = (superblocks[2] - superblocks[1]) as usize;
         let mut disk = SimDisk::new(size);
         disk.bytes(from, len).copy_from_slice(node.disk.bytes(from, len));
         assert_eq!(read(&mut disk), whole);

@@ -198,7 +198,8 @@ fn checkpoints_keep_the_log_from_filling_up() {
             assert_eq!(reply, Reply::Done);
         }
         if era % 50 == 0 {
-            let (offset, len) = (0, 4 * MIB);
+            let offset = 0;
+            let len = 4 * MIB;
             let era = types::Era(era + 1);
             assert_eq!(node.ask(session, Request::Discard { offset, len, era }), Reply::Done);
         }

@@ -245,7 +245,8 @@ fn the_marker_of_a_lost_block_is_ordinary_data_anywhere_else() {
     let session = first_block_is_lost(&mut node, 2);
     let marker = node.disk.read(place, 4096);
     // The right place and the pool's id, which is public, do not make a marker.
-    let (mut forged, pool) = (marker.as_slice().to_vec(), crate::node::format_options().pool);
+    let mut forged = marker.as_slice().to_vec();
+    let pool = crate::node::format_options().pool;
     forged.chunks_mut(512).for_each(|sector| sector[16..32].copy_from_slice(pool.as_bytes()));
     let blocks = [(0, types::Buf::copy_of(&forged)), (BLOCK, marker)];
     for (offset, data) in &blocks {

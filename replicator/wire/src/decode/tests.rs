@@ -151,7 +151,8 @@ fn frame_begun_in_an_external_buffer_continues_in_the_decoders_own() {
     let frames = samples();
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
     for cut in (0..600).chain([10_000, 200_000, bytes.len()]) {
-        let (mut decoder, mut found) = (Decoder::default(), Vec::new());
+        let mut decoder = Decoder::default();
+        let mut found = Vec::new();
         for mut chunk in bytes[..cut].chunks(100) {
             while let Some(frame) = decoder.next_frame_of(&mut chunk).unwrap() {
                 found.push(frame);
@@ -215,8 +216,8 @@ fn invalid_lengths_are_refused_before_allocating() {
 #[test]
 fn connection_uses_the_newest_common_version() {
     let with = |oldest, newest| {
-        let (mut ping, mut decoder) =
-            (crate::encode(&Frame::Request { seq: 1, request: Request::Ping }), Decoder::default());
+        let mut ping = crate::encode(&Frame::Request { seq: 1, request: Request::Ping });
+        let mut decoder = Decoder::default();
         ping.header[4..6].copy_from_slice(&[oldest, newest]);
         let header = ping.fragment(0..0, Signals::default()).header;
         decoder.next_frame_of(&mut &header[..]).map(|_| decoder.version())
@@ -294,7 +295,9 @@ fn fragments_are_reassembled_around_other_frames() {
     for step in [63, 5000, 1 << 20] {
         assert_eq!(feed(Decoder::default(), &bytes, step).unwrap(), [3, 2, 1].map(data));
     }
-    let (mut decoder, mut rest, mut background) = (Decoder::default(), &bytes[..], Vec::new());
+    let mut decoder = Decoder::default();
+    let mut rest = &bytes[..];
+    let mut background = Vec::new();
     while decoder.next_frame_of(&mut rest).unwrap().is_some() {
         background.push(decoder.is_background());
     }

@@ -208,7 +208,8 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
 async fn a_mover_can_do_only_its_own_work() {
     let site = Site::new(8).await;
     site.write(0, 1);
-    let (client, layout) = (site.lab.client(1).unwrap(), &site.lab.layout);
+    let client = site.lab.client(1).unwrap();
+    let layout = &site.lab.layout;
     let db = client.find_volume("db").await.unwrap().volume_id;
     let snapshot = client.create_snapshot("now", &db).await.unwrap().snapshot_id;
     let enrol = |subject, name| {
@@ -246,7 +247,8 @@ async fn a_mover_can_do_only_its_own_work() {
         ..Default::default()
     };
     let other = client.create_volume(request).await.unwrap().volume_id;
-    let (file, address) = (layout.dir.join("restorer.pem"), layout.control_address(1).to_string());
+    let file = layout.dir.join("restorer.pem");
+    let address = layout.control_address(1).to_string();
     let attempts = async move {
         let client =
             client::Client::new([address])?.with_credentials(Some(Credentials::follow(&file)?));

@@ -44,7 +44,8 @@ impl Rounds {
                     .map(|it| it.file_name()),
             )
         };
-        let (before, mut child) = (locks(), site.spawn(command));
+        let before = locks();
+        let mut child = site.spawn(command);
         while locks().iter().all(|it| before.contains(it)) && child.try_wait().unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -90,8 +91,8 @@ impl Rounds {
         self.site.backup("create db");
         self.verify();
         for round in 0..rounds {
-            let (operation, fault) =
-                (["backup", "prune", "restore"][round % 3], faults[round / 3 % faults.len()]);
+            let operation = ["backup", "prune", "restore"][round % 3];
+            let fault = faults[round / 3 % faults.len()];
             let failed = match operation {
                 "backup" => {
                     self.site.write(self.random.below(SIZE_MIB / 2), SIZE_MIB / 2);

@@ -15,7 +15,8 @@ async fn transfers_continue_where_they_stopped() {
     site.write(0, 160);
     site.sh("holdfast volume detach db; s3-server minio minio");
     site.use_target(super::support::S3);
-    let (expected, client) = (site.checksum("db"), site.lab.client(1).unwrap());
+    let expected = site.checksum("db");
+    let client = site.lab.client(1).unwrap();
 
     throttle(&site, true);
     let mut mover = site.spawn("create db");
@@ -54,7 +55,8 @@ async fn transfers_continue_where_they_stopped() {
     let leader = client.get_cluster().await.unwrap().leader;
     site.lab.crash(leader).unwrap();
     throttle(&site, false);
-    let (status, log) = (mover.wait().unwrap(), site.sh("cat spawned.log"));
+    let status = mover.wait().unwrap();
+    let log = site.sh("cat spawned.log");
     assert!(
         status.success() && log.contains("restore: ") && !log.contains("restore: 0 B"),
         "{log}"

@@ -255,7 +255,8 @@ async fn orphaned_io_eventually_fails(fixture: &Fixture) {
     let device = fixture.attach().await;
     fixture.kill_with_fd_store();
     let waiting = waiting_write(&device).await;
-    let (programs, node) = (fixture.lab.programs.display(), fixture.lab.layout.node_dir(1));
+    let programs = fixture.lab.programs.display();
+    let node = fixture.lab.layout.node_dir(1);
     sh(&format!("{programs}/holdfast-leave --kubelet /run/kubelet --directory {}", node.display()));
     assert_fails(waiting).await;
     assert_eq!(

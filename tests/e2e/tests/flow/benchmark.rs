@@ -39,7 +39,8 @@ fn is_selected(row: &str) -> bool {
 
 /// How fast `bytes` grows during `time`, in MB/s.
 async fn rate(time: Duration, bytes: &impl AsyncFn() -> u64) -> f64 {
-    let (before, began) = (bytes().await, Instant::now());
+    let before = bytes().await;
+    let began = Instant::now();
     sleep(time).await;
     (bytes().await - before) as f64 / began.elapsed().as_secs_f64() / 1e6
 }
@@ -69,7 +70,8 @@ async fn compete(
         commits.take_latencies();
         let beside = rate(time, &bytes).await;
         let [median, p99] = percentiles(&commits);
-        let (ratio, share) = (p99 / quiet, 100.0 * beside / alone);
+        let ratio = p99 / quiet;
+        let share = 100.0 * beside / alone;
         print!(
             "{row}, pauses of {pause} ms: commit median {median:.1} ms, p99 {p99:.1} ms = {ratio:.1} x {quiet:.1} ms; "
         );

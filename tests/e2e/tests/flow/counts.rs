@@ -19,7 +19,8 @@ fn fill(device: &str, mebibytes: std::ops::Range<u64>) {
 async fn one_request_finds_a_remote_volume_empty() {
     let lab = lab_with(Plan { pool_bytes: 8192 * MIB, ..plan(2) }).await.unwrap();
     // More than one reply covers, unless the replica is empty.
-    let (last, client) = (65 << 10, lab.local_client(1).unwrap());
+    let last = 65 << 10;
+    let client = lab.local_client(1).unwrap();
     let volume = attach(&lab, 1, &[2], (last + 1) * MIB).await;
     let reads = async || client.get_attachment(&volume.id).await.unwrap().reads;
     // udev may read a new device, too.

@@ -76,7 +76,9 @@ impl Load {
     pub fn start(volume: &Attached, work: Work, threads: usize) -> Self {
         let shared = Arc::<Shared>::default();
         let spawn = |_| {
-            let (file, size, shared) = (open_direct(&volume.device), volume.size, shared.clone());
+            let file = open_direct(&volume.device);
+            let size = volume.size;
+            let shared = shared.clone();
             thread::spawn(move || run(&file, size, work, &shared))
         };
         Self { threads: (0..threads).map(spawn).collect(), shared }
@@ -120,7 +122,8 @@ fn run(file: &File, size: u64, work: Work, shared: &Shared) {
     let mut data = BufMut::copy_of(&vec![7; len as usize]);
     let mut due = Instant::now();
     while !shared.stop.load(Relaxed) {
-        let (offset, began) = (shared.next.fetch_add(len, Relaxed) % size, Instant::now());
+        let offset = shared.next.fetch_add(len, Relaxed) % size;
+        let began = Instant::now();
         match work {
             Work::Read => file.read_exact_at(data.as_mut_slice(), offset).unwrap(),
             Work::Write => file.write_all_at(data.as_slice(), offset).unwrap(),

@@ -16,8 +16,8 @@ fn scaled(in_part: u64, in_full: u64) -> u64 {
 /// volume's epoch. A connection that the full switch starves may be replaced, which drops nobody.
 async fn history(lab: &Lab) -> (u64, Vec<Event>, Vec<u64>) {
     let client = lab.client(1).unwrap();
-    let (cluster, mut events) =
-        (client.get_cluster().await.unwrap(), client.last_events(1000, "").await.unwrap());
+    let cluster = client.get_cluster().await.unwrap();
+    let mut events = client.last_events(1000, "").await.unwrap();
     events.retain(|event| matches!(event.kind(), EventKind::NodeDown | EventKind::IsrShrunk));
     (cluster.term, events, cluster.volumes.iter().map(|it| it.epoch).collect())
 }
@@ -30,13 +30,15 @@ async fn only_slow(
     work: Work,
     (threads, bytes): (usize, u64),
 ) {
-    let (before, began) = (history(lab).await, Instant::now());
+    let before = history(lab).await;
+    let began = Instant::now();
     let loads: Vec<Load> =
         volumes.iter().map(|volume| Load::start(volume, work, threads)).collect();
     for load in &loads {
         load.reach(bytes).await;
     }
-    let (mib, took) = (loads.iter().map(Load::bytes).sum::<u64>() / MIB, began.elapsed());
+    let mib = loads.iter().map(Load::bytes).sum::<u64>() / MIB;
+    let took = began.elapsed();
     println!("{what}: {} volumes, {mib} MiB in {took:.1?}", volumes.len());
     // The requests that are still queued need not take as long again.
     loads.iter().for_each(Load::stop);
@@ -49,7 +51,8 @@ async fn only_slow(
 async fn many_volumes_on_100_mbit_are_only_slow() {
     // The attached node and the replicas, which the volumes take in turn.
     type Place = (u64, &'static [u64]);
-    let (local, remote) = ((1, &[1, 2][..]), (1, &[2, 3][..]));
+    let local = (1, &[1, 2][..]);
+    let remote = (1, &[2, 3][..]);
     let cases: [(&str, &[Place]); 4] = [
         ("in all directions", &[local, remote, (2, &[1, 3]), (3, &[1, 2])]),
         ("with a local replica", &[local]),
@@ -66,7 +69,8 @@ async fn many_volumes_on_100_mbit_are_only_slow() {
             set_links(&lab, Some(100), Duration::ZERO);
             only_slow(&lab, &format!("{name} {what}"), &volumes, work, (8, 2 * MIB)).await;
         }
-        let (engine, replicas) = (lab.local_client(places[0].0).unwrap(), places[0].1.len() as u32);
+        let engine = lab.local_client(places[0].0).unwrap();
+        let replicas = places[0].1.len() as u32;
         assert_eq!(differing_blocks(&lab, 1, &engine, &volumes[0].id, replicas).await.unwrap(), 0);
     }
 }
@@ -92,7 +96,8 @@ fn memory(lab: &Lab, node: u64) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_stays_within_the_budget() {
-    let (lab, mut volumes) = (lab(2).await.unwrap(), Vec::new());
+    let lab = lab(2).await.unwrap();
+    let mut volumes = Vec::new();
     for _ in 0..10 {
         volumes.push(attach(&lab, 1, &[1, 2], 320 * MIB).await);
     }
@@ -117,7 +122,8 @@ async fn memory_stays_within_the_budget() {
 #[tokio::test(flavor = "multi_thread")]
 async fn paused_volumes_do_not_starve_a_healthy_one() {
     let lab = lab_with(Plan { disks: true, ..plan(3) }).await.unwrap();
-    let (healthy, mut volumes) = (attach(&lab, 1, &[1, 2], 16 * MIB).await, Vec::new());
+    let healthy = attach(&lab, 1, &[1, 2], 16 * MIB).await;
+    let mut volumes = Vec::new();
     for _ in 0..4 {
         volumes.push(attach(&lab, 1, &[3], 32 * MIB).await);
     }

@@ -88,7 +88,8 @@ impl Busy {
     }
 
     pub async fn makes_progress(&self, lab: &Lab) {
-        let (client, before) = (lab.local_client(self.node).unwrap(), self.writer.writes());
+        let client = lab.local_client(self.node).unwrap();
+        let before = self.writer.writes();
         let progress = eventually("writes are acknowledged", async || {
             let attachment = client.get_attachment(&self.id).await?;
             assert!(!attachment.failed, "{}", attachment.reason);

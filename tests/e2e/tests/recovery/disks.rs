@@ -88,8 +88,8 @@ async fn brief_errors_of_all_disks_lose_no_flushed_write() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_keeps_failing_stays_out_until_it_works() {
     let lab = lab_with_disks(Some(5)).await.unwrap();
-    let (mirrored, single) =
-        (create(&lab, "mirrored", &[1, 2]).await, create(&lab, "single", &[2]).await);
+    let mirrored = create(&lab, "mirrored", &[1, 2]).await;
+    let single = create(&lab, "single", &[2]).await;
     write(&lab, 1, &single, 3).await;
     let client = lab.client(1).unwrap();
     client.detach_volume(&single).await.unwrap();
@@ -127,7 +127,8 @@ async fn writes_wait_while_the_filesystem_under_sparse_pools_is_full() {
     fs::create_dir(&small).unwrap();
     run("mount", &["-t", "tmpfs", "-o", "size=256m", "tmpfs", small.to_str().unwrap()]).unwrap();
     for node in [1, 2] {
-        let (old, new) = (lab.layout.pool_file(node), small.join(node.to_string()));
+        let old = lab.layout.pool_file(node);
+        let new = small.join(node.to_string());
         use_file(&lab, node, &new);
         run("cp", &["--sparse=always", old.to_str().unwrap(), new.to_str().unwrap()]).unwrap();
         lab.start(node).unwrap();

@@ -22,7 +22,8 @@ fn install_on(lab: &Lab, node: u64, kind: &str, sparse: bool, on_loop: bool) -> 
     lab.kill(node).unwrap();
     let sh = |script: String| run("sh", &["-ec", &script]).unwrap();
     let data = lab.layout.data_dir(node);
-    let (at, file) = (data.display(), data.join("pool"));
+    let at = data.display();
+    let file = data.join("pool");
     sh(format!(
         "truncate -s 600M {at}.img; mkfs.{kind} -q {at}.img; mv {at} {at}.old; mkdir {at}
          mount -o loop {at}.img {at}; cp -aT {at}.old {at}"

@@ -51,7 +51,8 @@ async fn approve_node_4(lab: &Lab) {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
     let lab = lab(3).await.unwrap();
-    let (db, single) = (create(&lab, "db", &[1, 2]).await, create(&lab, "single", &[2]).await);
+    let db = create(&lab, "db", &[1, 2]).await;
+    let single = create(&lab, "single", &[2]).await;
     let client = lab.client(1).unwrap();
     let before = client.get_volume(&db).await.unwrap();
     write(&lab, 1, &single, 9).await;

@@ -17,7 +17,8 @@ impl Shell {
     fn new(lab: &Lab) -> Self {
         let config = fs::read_to_string(lab::daemons::config_file(&lab.layout, 1)).unwrap();
         let pool = config.lines().find_map(|line| line.strip_prefix("pool = ")).unwrap();
-        let (environment, dir) = (lab.shell_environment(), lab.layout.dir.display());
+        let environment = lab.shell_environment();
+        let dir = lab.layout.dir.display();
         Self(format!("{environment}\ncd '{dir}'\nPOOL={pool}\nCLUSTER={}", lab.cluster))
     }
 

@@ -96,7 +96,8 @@ async fn a_disk_is_exchanged_under_a_volume_in_use() {
     let lab = lab_with(Plan { pool_bytes: POOL_BYTES, ..plan(2) }).await.unwrap();
     let volume = create(&lab, "db", &[1, 2]).await;
     write(&lab, 1, &volume, 1).await;
-    let (old, theirs) = (pools(&lab, 1).await.remove(0).path, pools(&lab, 2).await.remove(0).path);
+    let old = pools(&lab, 1).await.remove(0).path;
+    let theirs = pools(&lab, 2).await.remove(0).path;
     let [new, ext4] = ["new", "ext4"].map(|name| blank(&lab, name));
     run("mkfs.ext4", &["-q", &ext4]).unwrap();
     let device = lab.client(1).unwrap().get_attachment(&volume).await.unwrap().device;

@@ -18,7 +18,8 @@ fn restart_all(lab: &Lab, change: impl Fn(u64)) {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_survivor_recovers_and_former_members_rejoin_it() {
     let lab = lab(3).await.unwrap();
-    let (db, single) = (create(&lab, "db", &[2, 1]).await, create(&lab, "single", &[3]).await);
+    let db = create(&lab, "db", &[2, 1]).await;
+    let single = create(&lab, "single", &[3]).await;
     write(&lab, 2, &db, 1).await;
     write(&lab, 3, &single, 3).await;
     let refused = holdfast(&lab, &["cluster", "recover", "--yes"]).unwrap_err();

@@ -24,7 +24,8 @@ async fn id_of(lab: &Lab, name: &str) -> String {
 
 /// Attaches an encrypted volume on `node`.
 async fn unlock(lab: &Lab, node: u64, name: &str) -> File {
-    let (client, id) = (lab.client(node).unwrap(), id_of(lab, name).await);
+    let client = lab.client(node).unwrap();
+    let id = id_of(lab, name).await;
     run(
         lab,
         &format!("volume attach {name} --on {node} --key-file {}/key", lab.layout.dir.display()),
@@ -36,7 +37,8 @@ async fn unlock(lab: &Lab, node: u64, name: &str) -> File {
 #[tokio::test(flavor = "multi_thread")]
 async fn salvaged_volume_continues_and_its_newer_replica_returns_as_an_orphan() {
     let lab = lab(3).await.unwrap();
-    let (db, logs) = (create(&lab, "db", &[1, 2]).await, create(&lab, "logs", &[1, 2]).await);
+    let db = create(&lab, "db", &[1, 2]).await;
+    let logs = create(&lab, "logs", &[1, 2]).await;
     let key = lab.layout.dir.join("key");
     fs::write(&key, "a passphrase that is long enough").unwrap();
     run(

@@ -34,7 +34,8 @@ fn refused(lab: &Lab, script: &str, words: &str) {
 
 /// The bytes read from all pools, and the bytes allocated in them.
 async fn pool_counts(lab: &Lab) -> (u64, u64) {
-    let (mut read, mut allocated) = (0, 0);
+    let mut read = 0;
+    let mut allocated = 0;
     for node in 1..=lab.nodes {
         let pool = lab.local_client(node).unwrap().get_statistics().await.unwrap().pools.remove(0);
         read += pool.io.unwrap().read.unwrap().bytes;
@@ -46,7 +47,8 @@ async fn pool_counts(lab: &Lab) -> (u64, u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_runbook_copies_a_volume_in_use_and_a_snapshot() {
     let lab = lab(3).await.unwrap();
-    let (db, client) = (create(&lab, "db", &[1, 2]).await, lab.client(1).unwrap());
+    let db = create(&lab, "db", &[1, 2]).await;
+    let client = lab.client(1).unwrap();
     write(&lab, 3, &db, 7).await;
     runbook(&lab, SECTION, 0);
     let image = lab.layout.dir.join("db.img").metadata().unwrap();
@@ -190,7 +192,8 @@ async fn an_export_gets_past_bad_blocks_and_a_dead_node() {
     // The bad block of the second node has moved this export to the first.
     let source = Some(Source::SnapshotId(snapshot));
     let request = ExportRequest { source, ..ExportRequest::default() };
-    let (mut stream, mut received) = (client.export_image(&request).await.unwrap(), Vec::new());
+    let mut stream = client.export_image(&request).await.unwrap();
+    let mut received = Vec::new();
     while let Some(response) = stream.message().await.unwrap() {
         let Some(Part::Chunk(chunk)) = response.part else { continue };
         if chunk.offset == MIB {

@@ -90,7 +90,8 @@ async fn unauthenticated_peers_are_rejected_and_io_continues() {
     hostio::process::raise_nofile().unwrap();
     let lab = lab(3).await.unwrap();
     let registrar = Registrar::at(&lab.layout.ca());
-    let (ours, cluster) = (registrar.ca().unwrap(), lab.cluster.parse().unwrap());
+    let ours = registrar.ca().unwrap();
+    let cluster = lab.cluster.parse().unwrap();
     let two = Subject::Node(NodeId(2));
     let ended = registrar.ca().unwrap().with_lifetime(Duration::ZERO).issue(cluster, two).unwrap();
     // The certificate is still valid during its last second.
@@ -126,10 +127,8 @@ async fn unauthenticated_peers_are_rejected_and_io_continues() {
         lab.layout.control_address(1),
         lab.layout.data_address(1),
     ];
-    let (member, admin) = (
-        parse_credentials(&text(lab.layout.credentials(2))),
-        lab.layout.administrator_credentials(),
-    );
+    let member = parse_credentials(&text(lab.layout.credentials(2)));
+    let admin = lab.layout.administrator_credentials();
     let client = tcp_client(Some(member.clone()), ports[1]);
     let silent = in_hub(&lab, async move || {
         let flood = |address| {
@@ -201,7 +200,8 @@ async fn certificate_grants_only_its_role_until_the_node_is_removed() {
     let all = pems.map(|pem| Some(parse_credentials(&pem)));
     let clients =
         all.clone().map(|credentials| tcp_client(credentials, lab.layout.control_address(1)));
-    let (cluster, id) = (lab.cluster.clone(), guarded.volume_id.clone());
+    let cluster = lab.cluster.clone();
+    let id = guarded.volume_id.clone();
     let denied = |error: Option<client::Error>| {
         error.is_some_and(|error| error.code() == Code::PermissionDenied)
     };
@@ -247,7 +247,8 @@ async fn cannot_impersonate_node_1(lab: &TestLab, credentials: Option<Credential
     let held = volume(lab, "held", 16 << 20).await.unwrap();
     let engine = lab.local_client(1).unwrap();
     let epoch = Epoch(engine.attach_volume(&held.volume_id, "nbd").await.unwrap().epoch);
-    let (volume, instance) = (held.volume_id.parse().unwrap(), EngineInstance::default());
+    let volume = held.volume_id.parse().unwrap();
+    let instance = EngineInstance::default();
     let replica = held
         .replicas
         .iter()
@@ -282,7 +283,8 @@ async fn cannot_impersonate_node_1(lab: &TestLab, credentials: Option<Credential
         // A formerly attached node may send this, so that it learns that it is detached.
         (Command::Detach { volume, epoch: Epoch(0), instance, clean: false }, false),
     ];
-    let (address, cluster) = (lab.layout.control_address(1), lab.cluster.clone());
+    let address = lab.layout.control_address(1);
+    let cluster = lab.cluster.clone();
     in_hub(lab, async move || {
         let client = tcp_client(credentials.clone(), address);
         for (command, denied) in commands {

@@ -162,8 +162,8 @@ async fn encrypted_volume_supports_all_operations_and_stores_no_plain_text() {
     assert_eq!([1, 2, 3].map(is_readable), [false; 3]);
 
     // An unencrypted volume rejects a passphrase, and the same search does find its text.
-    let (plain, node) =
-        (volume(&lab, "plain", 1 << 20).await.unwrap(), lab.local_client(1).unwrap());
+    let plain = volume(&lab, "plain", 1 << 20).await.unwrap();
+    let node = lab.local_client(1).unwrap();
     let given = client::api::Passphrases { current: FIRST.into(), previous: Vec::new() };
     let attached = node.attach_volume_waiting(&plain.volume_id, "", TIMEOUT, Some(given)).await;
     refused(attached.map_err(Into::into), "is not encrypted");

@@ -142,7 +142,8 @@ async fn secrets_do_not_leak_and_handles_cannot_traverse_paths() {
     );
     let as_numbers = format!("{:?}", PLANTED.as_bytes());
     assert!(output.contains("stays locked") && !output.contains(as_numbers.trim_end_matches(']')));
-    let (mut sockets, mut keys) = (0, 0);
+    let mut sockets = 0;
+    let mut keys = 0;
     for (path, file) in &files {
         let small = file.is_file() && file.len() < 4096;
         let content =

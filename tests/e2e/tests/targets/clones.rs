@@ -68,7 +68,8 @@ async fn free(lab: &Lab) -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn encrypted_clones_share_blocks_move_away_and_outlive_their_source() {
     let lab = lab(3).await.unwrap();
-    let (key, empty) = (key(&lab), free(&lab).await);
+    let key = key(&lab);
+    let empty = free(&lab).await;
     run(&lab, &format!("volume create a --size 16Mi --prefer 1,2 {key}"));
     change(&lab, "a", &[(0, 1), (1, 1)]).await;
     let before = free(&lab).await;
@@ -122,7 +123,8 @@ async fn used_without(lab: &Lab, gone: &[u64], names: &[&str], empty: u64) -> u6
 #[tokio::test(flavor = "multi_thread")]
 async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
     let lab = lab_with_replacement(4, 5).await.unwrap();
-    let (key, empty) = (key(&lab), free(&lab).await / lab.nodes);
+    let key = key(&lab);
+    let empty = free(&lab).await / lab.nodes;
     run(&lab, &format!("volume create a --size 32Mi --prefer 1,2 {key}"));
     change(&lab, "a", &Vec::from_iter((0..24).map(|at| (at, 1)))).await;
     let names = ["a", "b", "c"];
@@ -187,7 +189,8 @@ async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
     run(&lab, "volume revert db monday");
     lab.start(2).unwrap();
     open(&lab, "db").await;
-    let (db, engine) = (id(&lab, "db").await, lab.local_client(3).unwrap());
+    let db = id(&lab, "db").await;
+    let engine = lab.local_client(3).unwrap();
     in_sync(&lab, 1, &db).await.unwrap();
     assert_eq!(e2e::differing_blocks(&lab, 1, &engine, &db, 2).await.unwrap(), 0);
     assert_eq!(change(&lab, "db", &[]).await, [1, 1, 0]);
@@ -217,8 +220,8 @@ async fn fifty_clones_of_a_database_start() {
         command.args(args);
         lab::exec::run_async(command).await.unwrap();
     };
-    let (empty, source) =
-        (free(&lab).await, kubelet.create_volume(&claim("source".into())).await.unwrap());
+    let empty = free(&lab).await;
+    let source = kubelet.create_volume(&claim("source".into())).await.unwrap();
     let mut postgres = server(&source).await;
     postgres.init().await.unwrap();
     pgbench(&mut postgres, ["--initialize", "--scale=5"]).await;
@@ -236,7 +239,8 @@ async fn fifty_clones_of_a_database_start() {
         assert_eq!([row.get::<_, i64>(0), row.get(1)], [500_000, 10]);
         postgres.stop().unwrap();
     }
-    let (source, clone) = (empty - before, (before - free(&lab).await) / 50);
+    let source = empty - before;
+    let clone = (before - free(&lab).await) / 50;
     println!("the source takes {} MiB, and each clone {} MiB", source / MIB, clone / MIB);
     assert!(clone < source / 4);
 }

@@ -62,7 +62,8 @@ async fn firewall_one_way_loss_and_wrong_address_are_named() {
     no_path_is_broken(&lab).await;
 
     let leader = lab.client(1).unwrap().get_cluster().await.unwrap().leader;
-    let (a, b) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    let a = leader % 3 + 1;
+    let b = (leader + 1) % 3 + 1;
     let [of_a, of_b] = [a, b].map(|node| lab.layout.address(node));
     add_rule(&lab, a, "filter hook input", &format!("ip saddr {of_b} drop"));
     let misdirect = format!("ip daddr {of_a} tcp dport {DATA_PORT} dnat to {of_b}");

@@ -24,7 +24,8 @@ async fn ranges(
 ) -> Result<Vec<(i64, i64)>, Status> {
     let socket = lab.layout.controller_socket(lab.controller_node);
     let mut csi = SnapshotMetadataClient::new(lab::rpc::unix(&socket).await.unwrap());
-    let (max_results, secrets) = (2, Default::default());
+    let max_results = 2;
+    let secrets = Default::default();
     let messages: Vec<Vec<BlockMetadata>> = if base.is_empty() {
         let request = GetMetadataAllocatedRequest {
             snapshot_id: target.into(),
@@ -149,9 +150,10 @@ async fn changed_blocks_of_an_encrypted_volume_need_no_passphrase() {
         .unwrap();
     let attached = holdfast(&lab, &["volume", "attach", "db", "--key-file", &key]).unwrap();
     let device = attached.split_whitespace().find(|word| word.starts_with("/dev/")).unwrap();
-    let (device, client) = (std::fs::File::create(device).unwrap(), lab.client(1).unwrap());
-    let (volume, mut snapshots) =
-        (client.get_volume_by_name("db").await.unwrap().volume_id, Vec::new());
+    let device = std::fs::File::create(device).unwrap();
+    let client = lab.client(1).unwrap();
+    let volume = client.get_volume_by_name("db").await.unwrap().volume_id;
+    let mut snapshots = Vec::new();
     for (name, mib) in [("old", 1), ("new", 5)] {
         device.write_all_at(&vec![7; 1 << 20], mib * MIB).unwrap();
         device.sync_all().unwrap();

@@ -79,7 +79,8 @@ pub fn output(lab: &Lab, args: &str) -> String {
 
 /// Repeats a command until one line of its output has all of `parts`.
 pub async fn says(lab: &Lab, args: &str, parts: &[&str]) {
-    let (mut text, begun) = (String::new(), std::time::Instant::now());
+    let mut text = String::new();
+    let begun = std::time::Instant::now();
     let said = eventually(args, async || {
         text = output(lab, args);
         Ok(text.lines().any(|line| parts.iter().all(|part| line.contains(part))))

@@ -39,8 +39,8 @@ pub fn runbook(cluster: &Fixture, section: &str, index: usize) -> String {
 
 /// Runs `holdfast ARGUMENTS` until its output contains `part`.
 pub fn says(cluster: &Fixture, arguments: &str, part: &str) {
-    let (script, mut last) =
-        (format!("{}; holdfast {arguments} 2>&1", setup(cluster)), String::new());
+    let script = format!("{}; holdfast {arguments} 2>&1", setup(cluster));
+    let mut last = String::new();
     let found = poll(TIMEOUT, || {
         let output = Command::new("bash").args(["-c", &script]).output().unwrap();
         last = String::from_utf8_lossy(&output.stdout).into_owned();

@@ -31,7 +31,8 @@ fn secret_unlocks_encrypted_volume_and_can_be_rotated() {
         .apply(&[class(), secret("passphrase: the first passphrase"), web].join("\n---\n"))
         .unwrap();
     rolled_out(&cluster, &namespace).unwrap();
-    let (id, node) = (cluster.volume(NAME, "data").unwrap(), cluster.nodes().unwrap().remove(0));
+    let id = cluster.volume(NAME, "data").unwrap();
+    let node = cluster.nodes().unwrap().remove(0);
     let until = |field: &str, expected: serde_json::Value| {
         let check = || {
             cluster.holdfast(&node, &["volume", "get", &id]).ok().filter(|it| it[field] == expected)

@@ -66,7 +66,8 @@ fn plugin_diagnoses_live_and_from_archive_without_secrets() {
     let test = "plugin_diagnoses_live_and_from_archive_without_secrets";
     let Some(cluster) = Fixture::find(test) else { return };
     let namespace = Namespace::new(&cluster, "holdfast-e2e-why").unwrap();
-    let (name, nodes) = (&namespace.name, cluster.nodes().unwrap());
+    let name = &namespace.name;
+    let nodes = cluster.nodes().unwrap();
     let objects = [
         claim("data", "64Mi"),
         claim("huge", "4Ti"),

@@ -34,7 +34,8 @@ fn rolled_out(cluster: &Fixture) {
 /// Waits until `holdfast cluster status` shows that all nodes have the TLS `mode` and satisfy
 /// `condition`. Returns one node's entry.
 fn all(cluster: &Fixture, mode: &str, condition: impl Fn(&Value) -> bool) -> Value {
-    let (node, begun) = (cluster.nodes().unwrap().remove(0), now());
+    let node = cluster.nodes().unwrap().remove(0);
+    let begun = now();
     let found = poll(TIMEOUT, || {
         let tls =
             cluster.holdfast(&node, &["--timeout", "5", "cluster", "status"]).ok()?["tls"].take();

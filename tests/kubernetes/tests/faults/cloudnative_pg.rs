@@ -92,10 +92,12 @@ impl Operator {
 
     /// Cuts off `node` until `meanwhile` has returned and a client on `client` commits again.
     fn fail_over(&self, namespace: &Namespace, node: &str, client: &str, meanwhile: impl FnOnce()) {
-        let (cluster, name) = (&self.cluster, &namespace.name);
+        let cluster = &self.cluster;
+        let name = &namespace.name;
         let ledger = Ledger::of(PRIMARY, cluster, namespace, client, "ledger").unwrap();
         let guard = FaultGuard(cluster, node.to_owned(), "heal");
-        let (cut, in_effect) = (cluster.fault("cut", node).unwrap(), now());
+        let cut = cluster.fault("cut", node).unwrap();
+        let in_effect = now();
         meanwhile();
         let first = ledger.after(in_effect, TIMEOUT).unwrap() - cut;
         assert_ne!(self.primary(namespace)["spec"]["nodeName"], node);

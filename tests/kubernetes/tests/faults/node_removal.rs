@@ -68,7 +68,8 @@ fn deleted_node_is_removed_and_rejoins_with_a_new_number() {
     let Some(cluster) = Fixture::with_fault(test, "in") else { return };
     cluster.wait_healthy(TIMEOUT).unwrap();
     let nodes = cluster.nodes().unwrap();
-    let (gone, via) = (nodes.last().unwrap(), &nodes[0]);
+    let gone = nodes.last().unwrap();
+    let via = &nodes[0];
     let (number, ..) = member(&cluster, via, gone).unwrap();
     let short_delay = ShortRemovalDelay::new(&cluster);
 

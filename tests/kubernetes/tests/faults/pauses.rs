@@ -12,7 +12,8 @@ const DELAYED: &str = "holdfast-e2e-delayed";
 /// Creates a claim of each class, and returns the spec of a pod that keeps writing to all of them.
 /// The pod exits at the first I/O error.
 fn writer(cluster: &Fixture, namespace: &Namespace, name: &str, classes: &[&str]) -> Value {
-    let (mut volumes, mut mounts) = (Vec::new(), Vec::new());
+    let mut volumes = Vec::new();
+    let mut mounts = Vec::new();
     for (index, class) in classes.iter().enumerate() {
         let name = format!("{name}-data{index}");
         let claim = json!({
@@ -64,7 +65,8 @@ fn only_pods_that_move_lose_their_volumes() {
     });
     namespace.apply(&class.to_string()).unwrap();
     let nodes = cluster.nodes().unwrap();
-    let (node, mut cordons) = (&nodes[0], cluster.cordons());
+    let node = &nodes[0];
+    let mut cordons = cluster.cordons();
     nodes[1..].iter().for_each(|other| cordons.add(other).unwrap());
     let start = |name, annotations: Value, classes: &[&str]| {
         let objects =
@@ -110,7 +112,8 @@ fn only_pods_that_move_lose_their_volumes() {
         let pod = cluster.get(&["pod", pod, "-n", &namespace.name]).unwrap();
         pod["status"]["containerStatuses"][0]["containerID"].clone()
     };
-    let (before, uid) = (staying.map(container), moving.pod(0).unwrap()["metadata"]["uid"].clone());
+    let before = staying.map(container);
+    let uid = moving.pod(0).unwrap()["metadata"]["uid"].clone();
     let guard = FaultGuard(&cluster, node.clone(), "heal");
     cluster.fault("cut", node).unwrap();
     moving.replaced(0, &uid).unwrap();

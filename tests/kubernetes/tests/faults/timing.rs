@@ -139,7 +139,8 @@ fn time_pod_starts_and_planned_moves() {
     let test = "time_pod_starts_and_planned_moves";
     let Some(count) = repetitions(test) else { return };
     let Some(cluster) = Fixture::find(test) else { return };
-    let (mut starts, mut moves) = (Vec::new(), Vec::new());
+    let mut starts = Vec::new();
+    let mut moves = Vec::new();
     for _ in 0..count {
         let namespace = Namespace::new(&cluster, "holdfast-e2e-moves").unwrap();
         let begun = Instant::now();

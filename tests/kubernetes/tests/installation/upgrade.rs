@@ -34,7 +34,8 @@ fn database_keeps_running_through_upgrades() {
         &Spec { class: "holdfast-encrypted", ..Spec::default() },
     )
     .unwrap();
-    let (before, node) = (postgres.pod(0).unwrap(), postgres.node(0).unwrap());
+    let before = postgres.pod(0).unwrap();
+    let node = postgres.node(0).unwrap();
     let ledger = Ledger::start(&lab.0, &namespace, &node).unwrap();
     let mut began = now();
     let mut settle = |step: &str| {

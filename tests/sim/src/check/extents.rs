@@ -26,7 +26,8 @@ impl World {
     }
 
     fn foreign_block(&self, disk: DiskId) -> Option<(ReplicaId, u64, ForeignData)> {
-        let (store, disk) = (self.store(disk)?, &self.drive(disk).disk);
+        let store = self.store(disk)?;
+        let disk = &self.drive(disk).disk;
         for info in store.replicas() {
             let Some(volume) = self.checks.volume(info.volume) else { continue };
             if self.operator.seeded.contains(&info.replica) {

@@ -176,8 +176,8 @@ impl World {
                 let since = now.saturating_sub(time);
                 record.isr.iter().any(|id| isr.lost_power_since(*id, since))
             };
-            let (just_lost, unheard) =
-                (lost_within(REMOVAL_WINDOW), activated && lost_within(ACTIVATION_DELAY));
+            let just_lost = lost_within(REMOVAL_WINDOW);
+            let unheard = activated && lost_within(ACTIVATION_DELAY);
             let left_out = was_intact.iter().find(|replica| {
                 !(unheard || missed(replica) || just_lost && removed(replica))
                     && nodes

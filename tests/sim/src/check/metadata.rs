@@ -56,7 +56,9 @@ impl Metadata {
         log: &RaftDisk,
     ) -> Option<String> {
         if sends && log.term() < status.term {
-            let (node, term, durable) = (n + 1, status.term, log.term());
+            let node = n + 1;
+            let term = status.term;
+            let durable = log.term();
             return Some(format!(
                 "metadata: node {node} sends messages in term {term}, but only term {durable} is durable"
             ));
@@ -64,7 +66,9 @@ impl Metadata {
         if status.role == Role::Leader {
             let leader = *self.leaders.entry(status.term).or_insert(n);
             if leader != n {
-                let (a, b, term) = (leader + 1, n + 1, status.term);
+                let a = leader + 1;
+                let b = n + 1;
+                let term = status.term;
                 return Some(format!("metadata: nodes {a} and {b} both lead term {term}"));
             }
         }

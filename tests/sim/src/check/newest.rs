@@ -28,7 +28,8 @@ use types::BLOCK;
 impl World {
     /// Notes a newly committed record. Returns whether it results from a salvage.
     pub(super) fn note_record(&mut self, volume: usize, record: &Volume) -> bool {
-        let (history, blocks) = (&mut self.checks.newest, &mut self.checks.blocks[volume]);
+        let history = &mut self.checks.newest;
+        let blocks = &mut self.checks.blocks[volume];
         let records = history.records.entry(record.volume).or_default();
         let mut salvaged = false;
         if let Some(before) = records.last() {
@@ -145,7 +146,9 @@ impl World {
         // The new history takes these contents for durable.
         if self.drive_mut(self.disk_with(index(source.node), source.pool)).disk.sync().is_ok() {
             self.checks.newest.proposed.insert(source.replica, contents);
-            let (volume, isr_version, user) = (record.volume, record.isr_version, "sim".to_owned());
+            let volume = record.volume;
+            let isr_version = record.isr_version;
+            let user = "sim".to_owned();
             self.submit_command(Command::SalvageVolume { volume, isr_version, from, user });
         }
     }

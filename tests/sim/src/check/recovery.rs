@@ -79,7 +79,8 @@ impl World {
         let (former, recovered): (Vec<_>, Vec<_>) =
             healthy.partition(|n| self.is_former_member(*n));
         if let Some((former, recovered)) = former.first().zip(recovered.first()) {
-            let (former, recovered) = (former + 1, recovered + 1);
+            let former = former + 1;
+            let recovered = recovered + 1;
             self.violation(format!(
                 "recovery: node {former} stays in its former cluster although it reaches node {recovered}"
             ));

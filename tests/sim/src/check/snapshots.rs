@@ -139,7 +139,8 @@ impl World {
                     let held = held.filter(|buf| !types::is_zeros(buf.as_slice()));
                     let corrupted = held.as_ref().is_some_and(|buf| self.was_corrupted(buf));
                     if held != *expected && !corrupted {
-                        let (volume, node) = (record.volume, replica.node);
+                        let volume = record.volume;
+                        let node = replica.node;
                         return self.violation(format!(
                             "snapshots: volume {volume} was restored from {snapshot}, but its block {block} on node {node} differs"
                         ));
@@ -151,7 +152,8 @@ impl World {
 
     /// Follows the reverts in a newly committed record. During one, a block may have any of its values.
     pub(super) fn follow_revert(&mut self, volume: usize, record: &Volume) {
-        let (known, blocks) = (&mut self.checks.snapshots, &mut self.checks.blocks[volume]);
+        let known = &mut self.checks.snapshots;
+        let blocks = &mut self.checks.blocks[volume];
         let Some(revert) =
             record.revert.filter(|it| known.reverts.insert(record.volume, *it) != Some(*it))
         else {
@@ -176,8 +178,8 @@ impl World {
     /// Checks that no pool has lost an extent. Shared extents count for each of their replicas.
     pub(crate) fn check_leaks(&mut self) {
         let leaks = |store: &store::Store| {
-            let (stats, owned) =
-                (store.stats(), store.replicas().iter().map(|it| it.allocated).sum::<u64>());
+            let stats = store.stats();
+            let owned = store.replicas().iter().map(|it| it.allocated).sum::<u64>();
             let others = (stats.redirect_extents + stats.bad_extents) * stats.extent_size;
             (stats.free + owned + others < stats.capacity).then_some(stats)
         };

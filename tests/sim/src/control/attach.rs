@@ -164,8 +164,8 @@ impl World {
         let Some(operation) = self.operation(n, volume) else { return };
         operation.stage = Stage::Begin;
         operation.based_on = Some(Arc::clone(&state));
-        let (instance, internal) =
-            (operation.instance, !matches!(operation.purpose, Purpose::Client(_)));
+        let instance = operation.instance;
+        let internal = !matches!(operation.purpose, Purpose::Client(_));
         let attached_engine =
             state.volumes.get(&volume).and_then(|record| record.attachment.instance());
         if let Some(former) = &operation.former
@@ -224,7 +224,8 @@ impl World {
 
     /// Starts the engine, which seals and reconciles the replicas (`begin::serve`).
     fn serve(&mut self, n: usize, volume: VolumeId, epoch: Epoch, instance: EngineInstance) {
-        let (now, here) = (self.local(n), self.nodes[n].id);
+        let now = self.local(n);
+        let here = self.nodes[n].id;
         let Some(state) = self.state(n) else { return };
         let resumed = self.operation(n, volume).is_some_and(|o| o.former.is_some());
         let Some(record) = state.volumes.get(&volume) else { return self.abort_attach(n, volume) };
@@ -245,7 +246,8 @@ impl World {
             isr_version: record.isr_version,
             members: members(&state, record, here),
         };
-        let (until, isr_version) = (now.after(START_TIMEOUT), record.isr_version);
+        let until = now.after(START_TIMEOUT);
+        let isr_version = record.isr_version;
         if let Some(operation) = self.operation(n, volume) {
             operation.stage = Stage::Starting { until, isr_version };
         }
@@ -266,7 +268,8 @@ impl World {
         match result {
             Ok(in_sync) => {
                 operation.stage = Stage::Activating;
-                let (epoch, instance) = (operation.epoch, operation.instance);
+                let epoch = operation.epoch;
+                let instance = operation.instance;
                 let after =
                     After::Activate { volume, isr: in_sync.iter().map(|m| m.replica).collect() };
                 let activate =
@@ -293,7 +296,8 @@ impl World {
         let Some(Ok(Done::Isr { isr_version, .. })) = outcome else {
             return self.abort_attach(n, volume);
         };
-        let (purpose, epoch) = (operation.purpose, operation.epoch);
+        let purpose = operation.purpose;
+        let epoch = operation.epoch;
         match purpose {
             Purpose::Client(_) => drop(control.operations.remove(&volume)),
             Purpose::OfflineRebuild => operation.stage = Stage::Rebuilding { size, since: None },

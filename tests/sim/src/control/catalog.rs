@@ -14,16 +14,15 @@ impl World {
     /// Starts writing the catalog if necessary. Returns whether it agrees with the applied state.
     pub(super) fn update_catalog(&mut self, at: DiskId) -> bool {
         let Some(process) = &self.nodes[at.node].process else { return false };
-        let (state, pool) = (process.meta.state(), &process.data.pools[at.number]);
+        let state = process.meta.state();
+        let pool = &process.data.pools[at.number];
         let Some(store) = pool.open() else { return false };
         let applied = state.applied;
         if pool.is_writing_catalog() || pool.describes(applied) {
             return !pool.is_writing_catalog();
         }
-        let (stored, owner) = (
-            self.catalog(at),
-            metadata::Location { node: self.nodes[at.node].id, pool: store.stats().pool },
-        );
+        let stored = self.catalog(at);
+        let owner = metadata::Location { node: self.nodes[at.node].id, pool: store.stats().pool };
         self.checks.recovery.found_catalog(at, stored.as_ref().map_or(0, |it| it.applied));
         match update(state, owner, stored.as_ref(), &store.replicas()) {
             Update::Current => {

@@ -75,7 +75,8 @@ impl World {
                 let call = Call::LeaveBarrier { snapshot, passed };
                 // The barriers matter only if some members are much slower than others.
                 if self.rng.one_in(2) {
-                    let (delay, to) = (self.rng.below(900) * MS, at.0 as usize - 1);
+                    let delay = self.rng.below(900) * MS;
+                    let to = at.0 as usize - 1;
                     self.after(delay, Event::LateCall { from: n, to, call: Box::new(call) });
                 } else {
                     self.call_node(n, at, call);
@@ -102,7 +103,8 @@ impl World {
     /// Commits the groups whose members are all ready. The command may race with their clean-up.
     pub(crate) fn commit_groups(&mut self) {
         let Some(n) = self.leader() else { return };
-        let (now, state) = (self.local(n), self.state(n));
+        let now = self.local(n);
+        let state = self.state(n);
         let (Some(state), Some(leading)) = (state, self.leading(n)) else { return };
         let ready = |id: &SnapshotId| {
             state.snapshots.get(id).is_some_and(|it| it.state == SnapshotState::Ready)

@@ -25,7 +25,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(1);
 impl World {
     /// Starts or ends this node's leader duties according to its Raft status.
     pub(crate) fn follow_leadership(&mut self, n: usize) {
-        let (now, here) = (self.local(n), self.nodes[n].id);
+        let now = self.local(n);
+        let here = self.nodes[n].id;
         let replace_after = self.operator.replace_after;
         let rebalancer = Rebalancer::new(self.rebalancing(), now, 0);
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -74,7 +75,8 @@ impl World {
 
     /// One round of the leader, if this node leads.
     pub(crate) fn lead(&mut self, n: usize) {
-        let (now, here) = (self.local(n), self.nodes[n].id);
+        let now = self.local(n);
+        let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
         let Some(leading) = &mut process.control.leading else { return };
         let overdue: Vec<ReadFor> =
@@ -94,7 +96,8 @@ impl World {
         let Some(process) = &mut self.nodes[n].process else { return };
         let state = std::sync::Arc::clone(process.meta.state());
         let Some(leading) = &mut process.control.leading else { return };
-        let (heartbeats, own) = (&mut leading.heartbeats, &mut leading.own);
+        let heartbeats = &mut leading.heartbeats;
+        let own = &mut leading.own;
         own.retain(|own| {
             own.until > now || {
                 heartbeats.end_snapshot(own.snapshot);

@@ -94,7 +94,8 @@ impl World {
         if self.rng.one_in(3) {
             self.get(n);
         }
-        let (now, pool) = (self.local(n), self.pool_use(n));
+        let now = self.local(n);
+        let pool = self.pool_use(n);
         let here = self.nodes[n].id;
         let leader = self.nodes[n].leader(self.now);
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -135,7 +136,8 @@ impl World {
 
     /// Handles a heartbeat that arrived at node `n` (`control::peer`).
     pub(crate) fn heartbeat_received(&mut self, n: usize, info: NodeInfo, grace_period: Duration) {
-        let (now, pool) = (self.local(n), self.pool_use(index(info.node)));
+        let now = self.local(n);
+        let pool = self.pool_use(index(info.node));
         let theirs = self.state(index(info.node));
         let here = self.nodes[n].id;
         let Some(process) = &mut self.nodes[n].process else { return };
@@ -175,7 +177,8 @@ impl World {
     pub(crate) fn round(&mut self, n: usize) {
         let Some(control) = self.control(n) else { return };
         control.rounds += 1;
-        let (second, looks) = (control.rounds.is_multiple_of(2), control.rounds.is_multiple_of(40));
+        let second = control.rounds.is_multiple_of(2);
+        let looks = control.rounds.is_multiple_of(40);
         if control.rounds % 20 == 1 {
             self.watch_generation(n);
         }

@@ -44,7 +44,8 @@ impl World {
         }
         let described = self.update_catalog(at);
         let now = self.local(n);
-        let (here, pool) = (self.nodes[n].id, self.pool_id(at));
+        let here = self.nodes[n].id;
+        let pool = self.pool_id(at);
         let Some(process) = &mut self.nodes[n].process else { return };
         if mismatch(process.meta.state(), here, (pool, &at.to_string()), |_| false).is_some() {
             // `control::reopen::guard`: the state that the daemon started with was behind.

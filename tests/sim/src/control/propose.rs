@@ -66,7 +66,8 @@ impl World {
         let mut members = self.all_ids();
         members.retain(|id| *id != here);
         let random = self.net.rng().pick(&members);
-        let (run, leader) = (self.nodes[n].run, self.nodes[n].leader(self.now));
+        let run = self.nodes[n].run;
+        let leader = self.nodes[n].leader(self.now);
         let Some(process) = &mut self.nodes[n].process else { return };
         let suspended = process.meta.status().suspended;
         let control = &mut process.control;
@@ -92,7 +93,8 @@ impl World {
                 // The connection broke after sending, and the caller retried at once, so the call
                 // arrives twice.
                 let delay = self.net.rng().below(6_000) * MS;
-                let (to, call) = (index(to), Box::new(call.clone()));
+                let to = index(to);
+                let call = Box::new(call.clone());
                 self.after(delay, Event::LateCall { from: n, to, call });
             }
             self.send_call(n, index(to), call);

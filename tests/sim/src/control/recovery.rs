@@ -80,7 +80,8 @@ impl World {
         let Some(leading) = process.control.leading.as_ref().filter(|it| it.current) else {
             return;
         };
-        let (state, node) = (process.meta.state(), info.node);
+        let state = process.meta.state();
+        let node = info.node;
         if generation::of(term) > generation::of(leading.term)
             || !state.lineage.includes(generation)
             || state.removed_nodes.contains(&node)

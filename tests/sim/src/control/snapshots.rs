@@ -89,7 +89,8 @@ impl World {
     /// The operator restores a snapshot into a new volume, or deletes a restored volume.
     pub(crate) fn manage_restores(&mut self, state: &metadata::State) {
         if let Some(restored) = state.volumes.values().find(|v| v.source.is_some()) {
-            let (volume, ready) = (restored.volume, restored.lifecycle == Lifecycle::Live);
+            let volume = restored.volume;
+            let ready = restored.lifecycle == Lifecycle::Live;
             if self.rng.one_in(if ready { 60 } else { 20 }) {
                 self.submit_command(Command::DeleteVolume { volume, only_if_incomplete: false });
             }

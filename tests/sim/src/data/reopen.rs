@@ -48,7 +48,8 @@ impl World {
 
     /// Tries to open a closed pool, if that is due.
     pub(crate) fn reopen_pool(&mut self, at: DiskId) {
-        let (now, faulty) = (self.local(at.node), self.drive(at).is_faulty());
+        let now = self.local(at.node);
+        let faulty = self.drive(at).is_faulty();
         if !self.pool(at).is_some_and(|pool| pool.is_due_to_reopen(now)) {
             return;
         }

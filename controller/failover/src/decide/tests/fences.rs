@@ -124,7 +124,8 @@ fn operator_on_the_down_node_is_evicted_with_its_pod() {
     }
     let mut observed = paused();
     the_pod(&mut observed).operator = Some("x".into());
-    let (application, controller) = (Some("x".into()), Some("ReplicaSet".into()));
+    let application = Some("x".into());
+    let controller = Some("ReplicaSet".into());
     observed.pods.get_mut("n1").unwrap().push(PodView {
         application,
         controller,

@@ -49,13 +49,15 @@ fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
         end.flush(ring);
         end.receive(ring);
     }
-    let (mut completions, begun) = (Vec::new(), std::time::Instant::now());
+    let mut completions = Vec::new();
+    let begun = std::time::Instant::now();
     while completions.is_empty() {
         assert!(begun.elapsed() < Duration::from_secs(60), "no progress after {received:?}");
         ring.wait(Some(Duration::from_secs(1)), &mut completions).unwrap();
     }
     for completion in completions {
-        let (index, mut events) = (completion.token.owner as usize, Vec::new());
+        let index = completion.token.owner as usize;
+        let mut events = Vec::new();
         ends[index].completed(completion, ring, &mut events);
         for event in events.into_iter().filter(|event| !matches!(event, Event::Connected)) {
             assert!(matches!(event, Event::Frame(got) if got == frame(received[index])));
@@ -66,7 +68,8 @@ fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
 
 fn exchange(offload: [bool; 2]) {
     let ring = &mut Ring::new(16).unwrap();
-    let (mut ends, mut received) = (pair(ring, offload), [0; 2]);
+    let mut ends = pair(ring, offload);
+    let mut received = [0; 2];
     for first in (0..FRAMES).step_by(BURST as usize) {
         // The first burst follows the handshake at once, one side after the other; later both send at the same time.
         for from in [0, 1] {
@@ -126,7 +129,8 @@ fn rejected_peer_keeps_its_address_until_reported_and_gets_an_alert() {
     let mut conn = conn.with_tls(Arc::new(TlsIdentity::parse(&own).unwrap()), None).unwrap();
     peer.write_all(b"good morning\n").unwrap();
     conn.receive(ring);
-    let (mut completions, mut events) = (Vec::new(), Vec::new());
+    let mut completions = Vec::new();
+    let mut events = Vec::new();
     while completions.is_empty() {
         ring.wait(None, &mut completions).unwrap();
     }

@@ -74,9 +74,11 @@ impl Dirty {
     pub fn step(&self, rest: &Range<u64>, most: u64) -> (u64, Option<Vec<(u64, u64)>>) {
         let region = (rest.start / REGION) as u32;
         let Changed { source, target } = self.regions.get(&region).copied().unwrap_or_default();
-        let (done, len) = (rest.start % REGION / CHUNK, rest.end - rest.start);
+        let done = rest.start % REGION / CHUNK;
+        let len = rest.end - rest.start;
         if !self.is_complete() || target.count_ones() > MAX_BLIND_CHUNKS {
-            let (missed, len) = ((source & !target) >> done, len.min(most));
+            let missed = (source & !target) >> done;
+            let len = len.min(most);
             let whole = u64::from(missed.trailing_ones()) * CHUNK >= len;
             return (len, whole.then(|| vec![(rest.start, len)]));
         }

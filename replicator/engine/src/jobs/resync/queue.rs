@@ -83,7 +83,8 @@ mod tests {
     fn every_byte_is_handed_out_once_and_marked_before_in_few_runs() {
         let size = 300 * REGION + 4096;
         let mut queue = Queue::new((0..=300).rev().filter(|region| *region != 7).collect(), size);
-        let (mut marked, mut left) = (Vec::new(), queue.bytes());
+        let mut marked = Vec::new();
+        let mut left = queue.bytes();
         assert_eq!(left, size - REGION);
         while let Some(rest) = queue.next() {
             marked.extend(queue.mark_ahead());

@@ -265,7 +265,8 @@ impl Run {
             self.list_if_drained(core);
             return Work::Nothing;
         };
-        let (target, source) = (self.pass.target, self.pass.source);
+        let target = self.pass.target;
+        let source = self.pass.source;
         let may_begin = u64::from(*active) < window.steps() && *marking <= MAX_MARKING;
         // Regions that turn out to be equal need a write-intent record too. The source has written
         // them since some third replica left, and the target may later be that replica's source
@@ -273,7 +274,8 @@ impl Run {
         let mut mark = |core: &mut Core, run: &Range<u64>| {
             if !planted(Bug::EqualWithoutIntent) {
                 *marking += 1;
-                let (offset, len) = (run.start, run.end - run.start);
+                let offset = run.start;
+                let len = run.end - run.start;
                 let purpose = Purpose::Resync { target, step: ResyncStep::MarkIntent };
                 core.send_to(target, purpose, Request::MarkIntent { offset, len, era: core.era() });
             }

@@ -69,7 +69,8 @@ impl Resyncs {
             return;
         }
         for index in 0..core.members().len() {
-            let (member, target) = (core.member(index), &mut self.targets[index]);
+            let member = core.member(index);
+            let target = &mut self.targets[index];
             let away = member.state == MemberState::OutOfSync && member.is_up();
             if away && target.retry <= core.now() && !member.broken && !member.removed {
                 let Some(source) = source_after(core, target.failures) else { return };
@@ -243,7 +244,8 @@ fn flushed(cx: &mut impl Context<Resyncs>, target: usize) {
         core.set_joining(target, Join::Ready);
         own.targets[target].failures = 0;
         own.targets[target].last_error.clear();
-        let (replica, progress) = (core.member(target).spec.replica, own.progress(target));
+        let replica = core.member(target).spec.replica;
+        let progress = own.progress(target);
         core.emit(Output::Resynced { replica, progress });
         cx.raise(Event::TargetReady);
     }
@@ -260,7 +262,8 @@ pub fn copy_failed(cx: &mut impl Context<Resyncs>, id: u64) {
 /// or if its `Grow` may have been committed.
 pub fn abandon(cx: &mut impl Context<Resyncs>, index: usize, reason: &str) {
     let (own, core) = cx.split();
-    let (member, target) = (core.member(index), &mut own.targets[index]);
+    let member = core.member(index);
+    let target = &mut own.targets[index];
     if member.is_target() && !core.grow_pending(member) {
         target.retry = core.now().after(RETRY_BACKOFF * (1 << target.failures.min(3)));
         target.failures += 1;

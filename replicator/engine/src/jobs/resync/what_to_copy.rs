@@ -61,11 +61,14 @@ impl Baseline {
 /// Plans the next step for `rest`, the remainder of a region of which these `chunks` differ. The step
 /// copies at most `most` bytes. Returns its length, and the offsets and lengths to copy.
 pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> (u64, Vec<(u64, u64)>) {
-    let (done, len) = (rest.start % REGION / CHUNK, rest.end - rest.start);
+    let done = rest.start % REGION / CHUNK;
+    let len = rest.end - rest.start;
     // Ignore bits beyond the end: the target may already be expanded (R25), and its bitmap is
     // untrusted input.
     let mut bits = chunks >> done & !u64::MAX.unbounded_shl(len.div_ceil(CHUNK) as u32);
-    let (mut extents, mut budget, mut end) = (Vec::new(), (most / CHUNK) as u32, 0);
+    let mut extents = Vec::new();
+    let mut budget = (most / CHUNK) as u32;
+    let mut end = 0;
     while bits != 0 && budget > 0 {
         let first = bits.trailing_zeros();
         let count = (bits >> first).trailing_ones().min(budget);
@@ -108,7 +111,8 @@ pub(super) fn runs(data: &Buf) -> Vec<(Range<usize>, bool)> {
     let mut runs: Vec<(Range<usize>, bool)> = Vec::new();
     let mut start = 0;
     for block in data.as_slice().chunks(HASH_BLOCK as usize) {
-        let (end, zeros) = (start + block.len(), is_zeros(block));
+        let end = start + block.len();
+        let zeros = is_zeros(block);
         match runs.last_mut() {
             Some((run, kind)) if *kind == zeros => run.end = end,
             _ => runs.push((start..end, zeros)),

@@ -116,7 +116,8 @@ fn failover_steps_are_recorded_once_and_change_nothing_else() {
         .split(';')
         .for_each(|step| scenario.must(step.trim()));
     let (volume, record) = scenario.state.volumes.iter().next().unwrap();
-    let (volume, record) = (*volume, record.clone());
+    let volume = *volume;
+    let record = record.clone();
     scenario.events.clear();
     let note = |step, unix_ms| Command::RecordFailover {
         volume,
@@ -211,7 +212,8 @@ fn removing_a_down_node_drops_its_pending_deletions() {
 
 #[test]
 fn source_names_what_the_user_requested() {
-    let (volume, snapshot) = (VolumeId::default(), SnapshotId::default());
+    let volume = VolumeId::default();
+    let snapshot = SnapshotId::default();
     assert_eq!(Source::Snapshot(snapshot).to_string(), format!("snapshot {snapshot}"));
     assert_eq!(Source::Clone { volume, snapshot }.to_string(), format!("volume {volume}"));
 }

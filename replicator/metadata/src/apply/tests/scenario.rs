@@ -293,7 +293,8 @@ impl Scenario {
                     // "none" is no number.
                     pair.map(|(_, limit)| limit.parse().ok())
                 };
-                let (iops, bandwidth) = (value("iops"), value("bytes"));
+                let iops = value("iops");
+                let bandwidth = value("bytes");
                 Command::LimitVolume {
                     volume,
                     modified,

@@ -400,7 +400,9 @@ fn random_commands_preserve_the_invariants() {
         "begin 3 internal #5; activate d #5; populated #5; detach clean #5",
     ];
     let steps: Vec<&str> = STEPS.split("; ").collect();
-    let (mut snapshots_only, mut populated, mut lost) = (0, 0, 0);
+    let mut snapshots_only = 0;
+    let mut populated = 0;
+    let mut lost = 0;
     for seed in 1..=100_u64 {
         let mut random = seed.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         // xorshift64 (Marsaglia, 2003).

@@ -26,9 +26,13 @@ fn replica(node: u64) -> NewReplica {
 
 /// Each command once, following the lifecycle of a volume on two of three nodes.
 pub(super) fn commands() -> Vec<Command> {
-    let (volume, instance) = (VOLUME, EngineInstance(Uuid::from_u128(8)));
-    let (epoch, expected_epoch, isr_version) = (Epoch(1), Epoch(0), IsrVersion(0));
-    let (one, two) = (replica(1).replica, replica(2).replica);
+    let volume = VOLUME;
+    let instance = EngineInstance(Uuid::from_u128(8));
+    let epoch = Epoch(1);
+    let expected_epoch = Epoch(0);
+    let isr_version = IsrVersion(0);
+    let one = replica(1).replica;
+    let two = replica(2).replica;
     let in_sync = |replica| InSync { replica, boot: BootId(Uuid::from_u128(7)) };
     let snapshot = SnapshotId(Uuid::from_u128(5));
     let node = |node: u64| {
@@ -47,7 +51,8 @@ pub(super) fn commands() -> Vec<Command> {
             build: crate::Build::current(),
         })
     };
-    let (name, control_address) = ("node4".to_owned(), "10.0.0.4:7420".to_owned());
+    let name = "node4".to_owned();
+    let control_address = "10.0.0.4:7420".to_owned();
     vec![
         node(1),
         node(2),

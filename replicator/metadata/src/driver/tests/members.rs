@@ -157,7 +157,8 @@ fn a_leader_that_removes_itself_steps_down() {
         cluster.must(leader, Command::RegisterNode(cluster::info(node)));
     }
     let next = if leader == 1 { 2 } else { 1 };
-    let (ticket, change) = (cluster.ticket(), Change::Remove(NodeId(next)));
+    let ticket = cluster.ticket();
+    let change = Change::Remove(NodeId(next));
     cluster.input(leader, crate::Input::ChangeMembership { ticket, change });
     // The leader's messages arrive, but it dies before the replies do.
     cluster.kill(leader);

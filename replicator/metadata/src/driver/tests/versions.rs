@@ -60,7 +60,8 @@ fn version_rises_only_when_all_members_support_it() {
 
 #[test]
 fn build_outside_the_range_does_not_start_and_changes_nothing() {
-    let (cluster, too_new) = (&mut Cluster::new(3, 0), Versions { oldest: NEW.newest, ..NEW });
+    let cluster = &mut Cluster::new(3, 0);
+    let too_new = Versions { oldest: NEW.newest, ..NEW };
     assert!(matches!(restart(cluster, 1, too_new), Err(DriverError::Version(_))));
     (1..=3).for_each(|node| install(cluster, node, NEW));
     outcome(cluster, FINALIZE).unwrap();

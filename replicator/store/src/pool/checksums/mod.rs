@@ -580,7 +580,8 @@ impl ChecksumTable {
     /// Encodes the next version of a pinned page, unless it is still being loaded. Returns the block,
     /// and the pool offsets of A and B in the order in which they must be written.
     pub(super) fn next_version(&mut self, number: u32) -> Option<(Buf, [u64; 2])> {
-        let (pool, sequence) = (self.pool, self.sequence);
+        let pool = self.pool;
+        let sequence = self.sequence;
         let first_spare = self.first_spare();
         let ((block, first), owners) = self.update(number, |page| {
             let (stored, owners) = page.apply_changes(first_spare)?;

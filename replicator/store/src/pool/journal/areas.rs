@@ -43,8 +43,8 @@ impl Areas {
         generation: Generation,
         first_lsn: Lsn,
     ) -> CheckpointWriter {
-        let (layout, records) =
-            (*state.layout(), std::mem::take(&mut self.records[area.0 as usize]));
+        let layout = *state.layout();
+        let records = std::mem::take(&mut self.records[area.0 as usize]);
         let body = self.bodies[area.0 as usize].take().filter(|body| {
             let len = body.len + records.len() as u64;
             let is_image_due = len > body.image_len + (body.image_len / 2).max(MIN_RECORDS);

@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn behaves_like_a_btree_set() {
-        let (mut set, mut tree) = (ExtentSet::default(), BTreeSet::new());
+        let mut set = ExtentSet::default();
+        let mut tree = BTreeSet::new();
         set.grow(192);
         for n in 0..3000_u32 {
             let physical = PhysicalExtent(n * n / 7 % 192);

@@ -253,8 +253,8 @@ impl Space {
                 self.alloc.zero_ended(first, count);
                 continue;
             }
-            let (offset, len) =
-                (self.layout.extent_offset(first), u64::from(count) * self.layout.extent_size);
+            let offset = self.layout.extent_offset(first);
+            let len = u64::from(count) * self.layout.extent_size;
             out.push(ios.zero(Io::Zero { first, count }, offset, len));
         }
     }

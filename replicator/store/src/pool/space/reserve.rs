@@ -74,7 +74,8 @@ impl Reserve {
     /// How many of the `free` extents replica `index` can rely on. This includes only a third of
     /// the reserve, so a replica that stays within it never reaches the limit of one half.
     pub(super) fn available(&self, state: &PoolState, index: ReplicaIndex, free: u32) -> u64 {
-        let (free, reserve) = (u64::from(free), u64::from(size(state.layout())));
+        let free = u64::from(free);
+        let reserve = u64::from(size(state.layout()));
         match &self.0 {
             _ if free >= reserve => free - reserve + reserve / 3,
             None => free / 3,

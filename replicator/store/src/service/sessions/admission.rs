@@ -54,11 +54,13 @@ pub(super) fn check_hello(
         return failed(format!("it belongs to volume {}, not {}", state.volume, hello.volume));
     }
     if state.incarnation != hello.incarnation {
-        let (ours, theirs) = (state.incarnation, hello.incarnation);
+        let ours = state.incarnation;
+        let theirs = hello.incarnation;
         return failed(format!("its incarnation is {ours}, not {theirs}"));
     }
     if state.sealed < hello.sealed && !planted(Bug::TrustOlderImage) {
-        let (ours, known) = (state.sealed, hello.sealed);
+        let ours = state.sealed;
+        let known = hello.sealed;
         return failed(format!(
             "it is an older image: its sealed epoch is {ours}, but it had already sealed {known}"
         ));

@@ -38,7 +38,8 @@ pub(super) struct Lease {
 impl Lease {
     /// The lease that may have been granted just before a restart.
     pub(super) fn inherited(replica: &Attributes, now: Instant) -> Self {
-        let (epoch, instance) = (replica.sealed, replica.instance);
+        let epoch = replica.sealed;
+        let instance = replica.instance;
         if epoch == Epoch(0) {
             return Self::default();
         }

@@ -21,7 +21,8 @@ impl Family {
     /// Replaces the head of a replica with a copy of its `snapshot`.
     pub(in crate::state) fn revert(&mut self, snapshot: Version, out: &mut Released) {
         let index = self.owner(snapshot);
-        let (old, new) = (self.head(index), self.copy(snapshot, index));
+        let old = self.head(index);
+        let new = self.copy(snapshot, index);
         self.members.entry(index).and_modify(|member| member.head = new);
         self.remove(index, vec![old], out);
     }

@@ -115,7 +115,8 @@ impl Model {
         let n = self.volumes[at].n;
         for first in (0..count).step_by(256) {
             let len = 256.min(count - first);
-            let (offset, bytes) = (first as u64 * BLOCK, (len as u64 * BLOCK) as u32);
+            let offset = first as u64 * BLOCK;
+            let bytes = (len as u64 * BLOCK) as u32;
             let request = Request::ReadSnapshot { snapshot: id, offset, len: bytes };
             let seq = self.node.send(reader, request);
             let data = loop {

@@ -59,6 +59,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     let status = std::fs::read_to_string("/proc/self/status")?;
-    println!("{step}: {}", status.lines().find(|it| it.starts_with("VmHWM")).unwrap_or_default());
+    println!(
+        "{step}: {}",
+        status.lines().find(|line| line.starts_with("VmHWM")).unwrap_or_default()
+    );
     Ok(())
 }

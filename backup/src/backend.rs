@@ -86,7 +86,8 @@ impl Backend {
 
     /// Converts a result of `rustic_core`, preferring the error that caused it.
     pub fn explain<T>(&self, result: RusticResult<T>) -> Result<T> {
-        self.take_failure().and(result.map_err(Error::Format))
+        self.take_failure()?;
+        result.map_err(Error::Format)
     }
 
     fn report<T>(&self, result: Result<T>) -> RusticResult<T> {
@@ -106,10 +107,14 @@ impl Backend {
             FileType::Snapshot => (self.target.list(kind.dirname())?, self.catalog()?),
             _ => (self.target.list(kind.dirname())?, BTreeSet::new()),
         };
-        let mut listing = listed
-            .iter()
-            .filter_map(|it| Some((it.location.filename()?.parse().ok()?, it.size as u32)))
-            .collect();
+        let mut listing = Listing::new();
+        for object in &listed {
+            if let Some(name) = object.location.filename()
+                && let Ok(id) = name.parse()
+            {
+                listing.insert(id, object.size as u32);
+            }
+        }
         self.complete(kind, &mut listing, expected)?;
         for (_, id, content) in self.in_memory.iter().filter(|(of, ..)| *of == kind) {
             listing.insert(*id, content.len() as u32);
@@ -139,7 +144,7 @@ impl Backend {
         Ok(String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect())
     }
 
-    /// Also adds whatever is listed.
+    /// Rewrites the catalog with the `added` backups and all listed ones, and without the `deleted`.
     pub fn update_catalog(&self, added: &[Id], deleted: &[Id]) -> Result<()> {
         let mut ids = BTreeSet::from_iter(self.listing(FileType::Snapshot)?.into_keys());
         ids.extend(self.catalog()?.iter().chain(added));
@@ -157,11 +162,22 @@ impl Backend {
                 FileType::Pack => self.target.if_readable(|| self.target.get(&path))?,
                 _ => self.target.get(&path)?,
             };
-            if let Some(bytes) = read.filter(|it| kind == FileType::Config || hash(it) == *id) {
+            // Every object but the config is named after its hash.
+            if let Some(bytes) = read
+                && (kind == FileType::Config || hash(&bytes) == *id)
+            {
                 return Ok(bytes);
             }
         }
-        self.target.check_mounted().and(Err(Error::Damaged(path)))
+        Err(self.damaged_or_unmounted(path))
+    }
+
+    /// The error for a wrong or missing object. An unmounted share is an outage, and not damage.
+    fn damaged_or_unmounted(&self, path: String) -> Error {
+        match self.target.check_mounted() {
+            Ok(()) => Error::Damaged(path),
+            Err(outage) => outage,
+        }
     }
 
     /// Reads a whole object. A missing one is not intact.
@@ -184,7 +200,7 @@ impl Backend {
         let mut shared = self.shared();
         while let Some((path, size)) = shared.unconfirmed.last() {
             if self.target.size(path)? != Some(*size) {
-                return self.target.check_mounted().and(Err(Error::Damaged(path.clone())));
+                return Err(self.damaged_or_unmounted(path.clone()));
             }
             shared.unconfirmed.pop();
         }
@@ -246,7 +262,7 @@ impl ReadBackend for Backend {
         let read = || self.target.get_range(&path, offset..offset + u64::from(length));
         self.report(match self.target.if_readable(read).transpose() {
             Some(read) => read,
-            None => self.target.check_mounted().and(Err(Error::Damaged(path))),
+            None => Err(self.damaged_or_unmounted(path)),
         })
     }
 

@@ -47,7 +47,8 @@ impl Repository {
         let (backend, _lock) = match depth {
             Depth::Repair => {
                 self.target.check_deletable()?;
-                self.lock(Mode::Exclusive).map(|(backend, lock)| (backend, Some(lock)))?
+                let (backend, lock) = self.lock(Mode::Exclusive)?;
+                (backend, Some(lock))
             }
             _ => self.lock_for_reading()?,
         };
@@ -57,7 +58,9 @@ impl Repository {
         let inventory = self.inventory(&backend)?;
 
         let listed = backend.listing(FileType::Snapshot)?;
-        let mut snapshots = Vec::from_iter(&catalog & &backend.catalog()?);
+        // A backup is missing only if the catalog has it both before and after the listing.
+        let catalog_after = backend.catalog()?;
+        let mut snapshots = Vec::from_iter(catalog.intersection(&catalog_after).copied());
         snapshots.retain(|id| !listed.contains_key(id));
         for id in &unreadable {
             if !backend.is_intact(FileType::Snapshot, id)? {

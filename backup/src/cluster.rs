@@ -29,7 +29,9 @@ pub(crate) fn retrying<T>(mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
             result => return result,
         };
         // An attempt that has lasted this long has made progress.
-        failing_since.take_if(|_| began.elapsed() > RETRY_TIMEOUT);
+        if began.elapsed() > RETRY_TIMEOUT {
+            failing_since = None;
+        }
         let may_pass = matches!(
             status.code(),
             Aborted
@@ -108,9 +110,8 @@ impl SnapshotSource {
         };
         let ImageChunk { offset, data, crc32c: crc, lost_offsets } =
             chunks.message().await?.unwrap_or_default();
-        if (offset, data.len() as u64, crc)
-            != (u64::from(segments[0]) * REGION, REGION, crc32c(&data))
-        {
+        let expected_offset = u64::from(segments[0]) * REGION;
+        if offset != expected_offset || data.len() as u64 != REGION || crc != crc32c(&data) {
             return Err(Status::aborted("a segment was damaged in transit").into());
         }
         *stream = Some(chunks);
@@ -136,9 +137,11 @@ impl Source for SnapshotSource {
                 Err(error) if error.code() == Code::NotFound => return Ok(None),
                 page => page?,
             };
-            segments.extend(page.ranges.iter().flat_map(|it| {
-                (it.offset / REGION) as u32..((it.offset + it.length) / REGION) as u32
-            }));
+            for range in &page.ranges {
+                let first = (range.offset / REGION) as u32;
+                let end = ((range.offset + range.length) / REGION) as u32;
+                segments.extend(first..end);
+            }
             next = page.next;
         }
         Ok(Some(segments))

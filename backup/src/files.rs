@@ -96,7 +96,8 @@ impl Files {
         let range = start..start + u64::from(blob.location.length);
         let path = object_path(FileType::Pack, pack);
         let Some(stored) = target.if_readable(|| target.get_range(&path, range.clone()))? else {
-            return target.check_mounted().map(|()| None);
+            target.check_mounted()?;
+            return Ok(None);
         };
         let mut plain = self.cipher.decrypt(&stored);
         if blob.location.uncompressed_length.is_some() {

@@ -25,9 +25,9 @@ pub const INIT_LOCKS: &str = "holdfast/init";
 const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 /// An owner that has not renewed its lock for this long stops writing.
 const VALIDITY: Duration = Duration::from_secs(150);
-/// Others remove it after this long, by the target's clock.
+/// Other processes remove a lock after this long, by the target's clock.
 const STALE_AFTER: Duration = Duration::from_secs(300);
-/// The same for a lock of restic, which renews it less often.
+/// A lock of restic is removed only after this long, because restic renews it less often.
 const RESTIC_STALE_AFTER: Duration = Duration::from_secs(1800);
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(15);
@@ -52,7 +52,7 @@ struct Record {
     pid: u32,
     /// The boot, PID namespace and user of the process; empty if unknown.
     pid_scope: Option<String>,
-    /// The same in all records of one lock.
+    /// An id that all records of one lock share.
     lock_id: Option<Id>,
     /// Ends the lock with this id.
     released: bool,
@@ -89,9 +89,12 @@ impl Record {
         if self.pid_scope.is_none() {
             return age > RESTIC_STALE_AFTER;
         }
-        age > STALE_AFTER
-            || (self.pid_scope == pid_scope()
-                && matches!(fs::exists(format!("/proc/{}", self.pid)), Ok(false)))
+        if age > STALE_AFTER {
+            return true;
+        }
+        // A missing pid proves that the owner has ended only if this process could see it.
+        let is_visible = self.pid_scope == pid_scope();
+        is_visible && matches!(fs::exists(format!("/proc/{}", self.pid)), Ok(false))
     }
 }
 
@@ -294,6 +297,8 @@ pub struct Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         let _ = self.stop.send(());
-        let _ = self.renewer.take().map(JoinHandle::join);
+        if let Some(renewer) = self.renewer.take() {
+            let _ = renewer.join();
+        }
     }
 }

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 
 /// The [`Manifest::format`] of a backup without lost blocks.
 pub(crate) const FORMAT: u32 = 1;
-/// That of a backup with lost blocks, which release 0.3.0 would restore as zeros. It is the newest that this
-/// build can restore.
+/// The format of a backup with lost blocks, which release 0.3.0 would restore as zeros. It is the newest
+/// that this build can restore.
 pub(crate) const FORMAT_WITH_LOST_BLOCKS: u32 = 2;
 
 /// The file `manifest.json` of a backup. Fields may be added, but none changes its meaning.
@@ -22,9 +22,9 @@ pub struct Manifest {
     pub volume_id: String,
     /// `namespace/name`, or empty.
     pub claim: String,
-    /// Those of the claim.
+    /// The labels of the claim.
     pub labels: BTreeMap<String, String>,
-    /// Its name and spec, or null.
+    /// The name and spec of the PersistentVolume, or null.
     pub persistent_volume: Value,
     pub size_bytes: u64,
     /// The size before it was rounded up.
@@ -39,7 +39,7 @@ pub struct Manifest {
     pub snapshot_id: String,
     /// When the snapshot was taken.
     pub unix_ms: u64,
-    /// The same for the last backup that read all data.
+    /// When the snapshot was taken for the last backup that read all data.
     pub full_unix_ms: u64,
     /// The [names](Self::name) of all volumes that were taken at this moment.
     pub taken_with: Vec<String>,

@@ -74,7 +74,8 @@ pub(crate) fn arrange(backups: &mut [Backup]) {
     }
 }
 
-/// Of the backups without a sequence number. If they are sorted by date, the first pass finds nearly all.
+/// The lineages of the backups without a sequence number. If they are sorted by date, the first pass finds
+/// nearly all.
 fn lineages(backups: &[Backup]) -> BTreeMap<Id, Lineage> {
     let unsequenced = || backups.iter().filter(|backup| backup.manifest.sequence == 0);
     let mut lineages = BTreeMap::new();

@@ -62,7 +62,8 @@ impl Repository {
             }
         }
         backend.complete(FileType::Pack, &mut found.present, found.indexed.keys().copied())?;
-        self.target.check_mounted().map(|()| found)
+        self.target.check_mounted()?;
+        Ok(found)
     }
 
     /// Indexes the intact packs of interrupted backups, so that their data are not uploaded again.

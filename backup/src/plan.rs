@@ -69,12 +69,12 @@ pub struct Plan<'a> {
     pub source: &'a dyn Source,
     pub manifest: Manifest,
     pub parent: Option<&'a Backup>,
-    /// Those of the parent.
+    /// The parent's folders, by number.
     folders: BTreeMap<u32, Node>,
     /// What interrupted attempts have stored.
     pub uploaded: Uploaded,
     allocated: Vec<u32>,
-    /// Since the parent.
+    /// The segments that may have changed since the parent.
     changed: BTreeSet<u32>,
     /// `None` if all segments are read.
     share: Option<Share>,
@@ -203,8 +203,10 @@ impl<'a> Plan<'a> {
     pub fn version(&self, before: Option<&SegmentFile>, blob: Id) -> i64 {
         match before {
             Some(file) if file.only_blob() == Some(blob) => file.version(),
-            _ => (before.map_or(0, SegmentFile::version) + 1)
-                .max(i64::from(self.manifest.sequence as u32)),
+            _ => {
+                let next = before.map_or(0, SegmentFile::version) + 1;
+                next.max(i64::from(self.manifest.sequence as u32))
+            }
         }
     }
 }

@@ -93,10 +93,10 @@ impl Repository {
             None => Credentials::password(password),
         };
         let mut config = ConfigOptions::default();
-        (config.set_chunker, config.set_chunk_size) =
-            (Some(Chunker::FixedSize), "1MiB".parse().ok());
-        (config.set_datapack_size, config.set_datapack_growfactor) =
-            (PACK_SIZE.parse().ok(), Some(0));
+        config.set_chunker = Some(Chunker::FixedSize);
+        config.set_chunk_size = "1MiB".parse().ok();
+        config.set_datapack_size = PACK_SIZE.parse().ok();
+        config.set_datapack_growfactor = Some(0);
         config.set_compression = Some(ZSTD_LEVEL);
         let created = unopened(&backend)?.init(&credentials, &KeyOptions::default(), &config);
         Ok(Self { target: target.clone(), key: backend.explain(created)?.key() })
@@ -194,7 +194,7 @@ impl Repository {
         Ok((backups, unreadable))
     }
 
-    /// Their data stay until [`Self::prune`], so a restore that is running is not disturbed.
+    /// Deletes `backups`. Their data stay until [`Self::prune`], so a running restore is not disturbed.
     ///
     /// # Errors
     /// [`Error::Target`], or [`Error::AppendOnly`] unless `backups` is empty.
@@ -207,10 +207,12 @@ impl Repository {
             return Err(error);
         }
         let backend = Backend::new(&self.target, None);
-        let ids = Vec::from_iter(backups.iter().map(|it| it.snapshot));
+        let ids = Vec::from_iter(backups.iter().map(|backup| backup.snapshot));
         // First, so that `check` does not miss them after a kill. On a full target it works only later.
         let _ = backend.update_catalog(&[], &ids);
-        ids.iter().try_for_each(|id| self.target.delete(&object_path(FileType::Snapshot, id)))?;
+        for id in &ids {
+            self.target.delete(&object_path(FileType::Snapshot, id))?;
+        }
         backend.update_catalog(&[], &ids)
     }
 

@@ -84,7 +84,9 @@ impl Fixture {
             Fixture { repository: Repository::create(&target(&store), "key").unwrap(), store }
         });
         let fixture = EMPTY.fork();
-        (0..).zip(backups).for_each(|(day, data)| drop(fixture.back_up(data, day).unwrap()));
+        for (day, data) in (0..).zip(backups) {
+            fixture.back_up(data, day).unwrap();
+        }
         fixture
     }
 
@@ -95,7 +97,9 @@ impl Fixture {
             repository: Repository { target: target(&store), key: self.repository.key.clone() },
             store,
         };
-        fork.objects("locks").iter().for_each(|it| fork.repository.target.delete(it).unwrap());
+        for lock in &fork.objects("locks") {
+            fork.repository.target.delete(lock).unwrap();
+        }
         fork
     }
 
@@ -105,7 +109,7 @@ impl Fixture {
             .list(folder)
             .unwrap()
             .iter()
-            .map(|it| it.location.to_string())
+            .map(|object| object.location.to_string())
             .collect()
     }
 
@@ -140,7 +144,7 @@ impl Fixture {
             .check(depth, &|_, _| ())
             .unwrap()
             .into_iter()
-            .map(|it| (it.object, it.backups.len()))
+            .map(|problem| (problem.object, problem.backups.len()))
             .collect()
     }
 
@@ -149,7 +153,7 @@ impl Fixture {
         let counted = self.fork();
         operation(&counted).unwrap();
         for fault in (0..counted.store.set(Fault::None))
-            .flat_map(|it| [Fault::AwayAfter(it), Fault::ErrorAfter(it)])
+            .flat_map(|requests| [Fault::AwayAfter(requests), Fault::ErrorAfter(requests)])
         {
             let fixture = self.fork();
             fixture.store.set(fault);
@@ -236,12 +240,14 @@ fn no_member_of_a_group_is_listed_if_one_cannot_be_read() {
 #[test]
 fn a_backup_may_fail_at_any_request() {
     Fixture::with(&["abc"]).sweep(
-        |it| it.back_up("aXc", 1).map(drop),
-        |it, succeeded| {
-            assert!(it.contents() == ["abc", "aXc"] || (!succeeded && it.contents() == ["abc"]));
-            assert_eq!(it.problems(Depth::Full), []);
-            it.back_up("aXc", 1).unwrap();
-            assert_eq!(it.contents(), ["abc", "aXc"]);
+        |fork| fork.back_up("aXc", 1).map(drop),
+        |fork, succeeded| {
+            assert!(
+                fork.contents() == ["abc", "aXc"] || (!succeeded && fork.contents() == ["abc"])
+            );
+            assert_eq!(fork.problems(Depth::Full), []);
+            fork.back_up("aXc", 1).unwrap();
+            assert_eq!(fork.contents(), ["abc", "aXc"]);
         },
     );
 }
@@ -250,16 +256,16 @@ fn a_backup_may_fail_at_any_request() {
 fn pruning_may_fail_at_any_request() {
     let fixture = Fixture::with(&["abc", "aXY"]);
     let all = fixture.repository.list().unwrap();
-    let prune = |it: &Fixture| {
-        it.repository.delete(&all[..1]).and_then(|()| it.repository.prune()).map(drop)
+    let prune = |fork: &Fixture| {
+        fork.repository.delete(&all[..1]).and_then(|()| fork.repository.prune()).map(drop)
     };
-    fixture.sweep(prune, |it, succeeded| {
-        assert!(it.contents() == ["aXY"] || (!succeeded && it.contents() == ["abc", "aXY"]));
-        assert_eq!(it.problems(Depth::Full), []);
+    fixture.sweep(prune, |fork, succeeded| {
+        assert!(fork.contents() == ["aXY"] || (!succeeded && fork.contents() == ["abc", "aXY"]));
+        assert_eq!(fork.problems(Depth::Full), []);
         // These data may be marked for deletion.
-        it.back_up("cba", 2).unwrap();
-        it.repository.prune().unwrap();
-        assert_eq!(it.contents().last().unwrap(), "cba");
+        fork.back_up("cba", 2).unwrap();
+        fork.repository.prune().unwrap();
+        assert_eq!(fork.contents().last().unwrap(), "cba");
     });
 }
 
@@ -310,7 +316,9 @@ fn packs_of_an_interrupted_backup_are_not_uploaded_again() {
 fn any_damaged_object_is_found_and_backups_work_again_after_a_repair() {
     let intact = Fixture::with(&["abc", "abX"]);
     let mut affected = Vec::new();
-    for object in ["data", "index", "snapshots"].into_iter().flat_map(|it| intact.objects(it)) {
+    for object in
+        ["data", "index", "snapshots"].into_iter().flat_map(|folder| intact.objects(folder))
+    {
         for is_missing in [false, true] {
             let fixture = intact.fork();
             let target = &fixture.repository.target;
@@ -323,8 +331,10 @@ fn any_damaged_object_is_found_and_backups_work_again_after_a_repair() {
             } else {
                 &object
             };
-            let (_, backups) = found.iter().find(|it| it.0 == name).expect(name);
-            affected.extend(object.starts_with("data").then_some(*backups));
+            let (_, backups) = found.iter().find(|problem| problem.0 == name).expect(name);
+            if object.starts_with("data") {
+                affected.push(*backups);
+            }
 
             fixture.back_up("abXd", 2).unwrap();
             for problem in fixture.repository.check(Depth::Full, &|_, _| ()).unwrap() {
@@ -357,12 +367,13 @@ fn only_shared_locks_coexist() {
 #[test]
 fn a_repository_is_created_once_and_never_over_data() {
     let store = Store::default();
-    let create = || Repository::create(&target(&store), "key").map(|it| it.key.encrypt);
+    let create =
+        || Repository::create(&target(&store), "key").map(|repository| repository.key.encrypt);
     store.set(Fault::Drops("config"));
     let _ = create();
     store.set(Fault::None);
     let [one, other] = std::thread::scope(|scope| {
-        [scope.spawn(create), scope.spawn(create)].map(|it| it.join().unwrap().unwrap())
+        [scope.spawn(create), scope.spawn(create)].map(|thread| thread.join().unwrap().unwrap())
     });
     assert_eq!(one, other);
     assert_eq!(Backend::new(&target(&store), None).listing(FileType::Key).unwrap().len(), 1);

@@ -30,10 +30,10 @@ pub type Result<T> = core::result::Result<T, Error>;
 
 #[derive(Debug, Error)]
 pub enum Error {
-    /// For the user, who has to act.
+    /// The work has failed, and the user has to act.
     #[error("{0}")]
     Failed(String),
-    /// The same, but the work is done.
+    /// The backup is complete, but has shown that earlier ones may be wrong. The user has to act.
     #[error("{0}")]
     Suspicious(String),
     #[error(transparent)]
@@ -148,22 +148,14 @@ impl Api {
         if !is_object_name(name) {
             return Ok(None);
         }
-        unless(
-            404,
-            send(&self.kubernetes, Request::new(path).get(name, &GetParams::default())).await,
-        )
+        let request = Request::new(path).get(name, &GetParams::default());
+        none_on_status(404, send(&self.kubernetes, request).await)
     }
 
-    /// `None` if it exists.
+    /// Returns the new object, or `None` if one of that name exists already.
     pub async fn create(&self, path: &str, object: &Value) -> Result<Option<Value>> {
-        unless(
-            409,
-            send(
-                &self.kubernetes,
-                Request::new(path).create(&PostParams::default(), object.to_string().into()),
-            )
-            .await,
-        )
+        let request = Request::new(path).create(&PostParams::default(), object.to_string().into());
+        none_on_status(409, send(&self.kubernetes, request).await)
     }
 
     /// Whether an object has this name. A dry run finds that out without the right to read it.
@@ -171,20 +163,18 @@ impl Api {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
         let object = json!({ "metadata": { "name": name } });
         let request = Request::new(path).create(&dry_run, object.to_string().into());
-        Ok(unless(409, send(&self.kubernetes, request).await)?.is_none())
+        Ok(none_on_status(409, send(&self.kubernetes, request).await)?.is_none())
     }
 
     /// Merges `patch` into `object`, or into its status, unless it has changed since it was read.
     pub async fn patch(&self, path: &str, object: &Value, mut patch: Value) -> Result<()> {
         patch["metadata"]["resourceVersion"] = object["metadata"]["resourceVersion"].clone();
-        let name =
-            format!("{}{}", name(object), if patch["status"].is_null() { "" } else { "/status" });
-        send(
-            &self.kubernetes,
-            Request::new(path).patch(&name, &PatchParams::default(), &Patch::Merge(patch)),
-        )
-        .await
-        .map(drop)
+        let subresource = if patch["status"].is_null() { "" } else { "/status" };
+        let name = format!("{}{subresource}", name(object));
+        let request =
+            Request::new(path).patch(&name, &PatchParams::default(), &Patch::Merge(patch));
+        send(&self.kubernetes, request).await?;
+        Ok(())
     }
 
     /// Fails with status 409 if another object has taken its name.
@@ -192,11 +182,9 @@ impl Api {
         let uid = Some(text(object, "/metadata/uid").to_owned());
         let parameters =
             DeleteParams::background().preconditions(Preconditions { uid, resource_version: None });
-        unless(
-            404,
-            send(&self.kubernetes, Request::new(path).delete(name(object), &parameters)).await,
-        )
-        .map(drop)
+        let request = Request::new(path).delete(name(object), &parameters);
+        none_on_status(404, send(&self.kubernetes, request).await)?;
+        Ok(())
     }
 
     pub async fn targets(&self) -> Result<Vec<Value>> {
@@ -245,7 +233,7 @@ pub async fn with_deadline<T>(work: impl Future<Output = Result<T>>) -> Result<T
     tokio::time::timeout(STEP_TIMEOUT, work).await.unwrap_or(Err(Error::StepTimeout))
 }
 
-fn unless(status: u16, result: Result<Value>) -> Result<Option<Value>> {
+fn none_on_status(status: u16, result: Result<Value>) -> Result<Option<Value>> {
     match result {
         Err(error) if error.has_status(status) => Ok(None),
         result => result.map(Some),

@@ -18,7 +18,7 @@ pub struct Claim {
     pub namespace: String,
     pub name: String,
     pub volume_id: String,
-    /// Of its PersistentVolume.
+    /// When its PersistentVolume was created.
     pub created: Timestamp,
 }
 
@@ -33,7 +33,9 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
         claims => claims?,
     };
     let namespaces = items(&schedule.object, "/spec/namespaces");
-    claims.retain(|it| namespaces.is_empty() || namespaces.contains(&it["metadata"]["namespace"]));
+    if !namespaces.is_empty() {
+        claims.retain(|claim| namespaces.contains(&claim["metadata"]["namespace"]));
+    }
     claims.retain(|claim| claim["status"]["phase"] == "Bound");
     remove_temporary(api, &mut claims).await?;
     if schedule.takes_backups() {
@@ -43,8 +45,9 @@ pub async fn selected(api: &Api, schedule: &Schedule) -> Result<Vec<Claim>> {
         claims.retain(|claim| namespace(claim) != api.namespace || !excluded.contains(name(claim)));
     }
     let volumes = api.list(VOLUMES, "").await?;
-    let ours = volumes.iter().filter(|it| it["spec"]["csi"]["driver"] == csi_common::PLUGIN_NAME);
-    let ours = BTreeMap::from_iter(ours.map(|it| (name(it), it)));
+    let ours =
+        volumes.iter().filter(|volume| volume["spec"]["csi"]["driver"] == csi_common::PLUGIN_NAME);
+    let ours = BTreeMap::from_iter(ours.map(|volume| (name(volume), volume)));
     let bound = |claim: &Value| {
         let volume = ours.get(text(claim, "/spec/volumeName"))?;
         let volume_id = text(volume, "/spec/csi/volumeHandle").into();
@@ -100,23 +103,27 @@ pub async fn groups(api: &Api, schedule: &Schedule) -> Result<Vec<Group>> {
         }
     }
     let mut pods = Vec::new();
-    for namespace in BTreeSet::from_iter(claims.iter().map(|it| it.namespace.clone())) {
+    for namespace in BTreeSet::from_iter(claims.iter().map(|claim| claim.namespace.clone())) {
         pods.extend(api.list(&within(&namespace, "pods"), "").await?);
     }
-    let singles = claims
-        .into_iter()
-        .map(|it| [(format!("{}/{}", it.namespace, it.name), it.volume_id)].into());
-    Ok(merge(singles.collect(), &pods))
+    let mut singles = Vec::new();
+    for claim in claims {
+        let key = format!("{}/{}", claim.namespace, claim.name);
+        singles.push(Group::from([(key, claim.volume_id)]));
+    }
+    Ok(merge(singles, &pods))
 }
 
 /// Joins the groups that share a pod.
 fn merge(mut groups: Vec<Group>, pods: &[Value]) -> Vec<Group> {
     for pod in pods {
         let claims = Vec::from_iter(claims(pod));
-        let joined = Group::from_iter(
-            groups.extract_if(.., |group| claims.iter().any(|it| group.contains_key(it))).flatten(),
-        );
-        groups.extend((!joined.is_empty()).then_some(joined));
+        let used_by_pod =
+            groups.extract_if(.., |group| claims.iter().any(|claim| group.contains_key(claim)));
+        let joined = Group::from_iter(used_by_pod.flatten());
+        if !joined.is_empty() {
+            groups.push(joined);
+        }
     }
     groups.sort();
     groups
@@ -139,8 +146,9 @@ mod tests {
 
     #[test]
     fn claims_that_share_pods_form_one_group() {
-        let group =
-            |names: &str| Group::from_iter(names.split(' ').map(|it| (it.into(), String::new())));
+        let group = |names: &str| {
+            Group::from_iter(names.split(' ').map(|name| (name.into(), String::new())))
+        };
         let pods =
             [["a", "b"], ["c", "b"], ["d", "unselected"], ["other", "unselected"]].map(|claims| {
                 let volumes =

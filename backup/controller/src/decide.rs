@@ -297,7 +297,7 @@ fn describe_progress(status: &Status) -> String {
 }
 
 impl Step {
-    /// That of its claims; empty for maintenance.
+    /// The namespace of the step's claims; empty for maintenance.
     fn namespace(&self) -> &str {
         self.title().split_once('/').map_or("", |(namespace, _)| namespace)
     }

@@ -21,7 +21,7 @@ const WORTHWHILE_PERCENT: u64 = 1;
 /// A snapshot of a backup.
 struct Base {
     group_id: String,
-    /// If not, a mover may be reading it, or is going to continue with it.
+    /// Whether its backup is complete. Until then, a mover may be reading it or continue with it.
     is_backed_up: bool,
 }
 

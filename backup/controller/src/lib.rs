@@ -106,11 +106,14 @@ struct Pass {
 
 async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
     let mut movers = Movers::list(api).await?;
-    let mut results = Vec::new();
+    let mut errors = Vec::new();
     let mut failures = Vec::new();
     let mut has_running_steps = false;
+    let mut ended_a_run = false;
     for target in api.targets().await? {
-        results.push(target::test(api, &mut movers, &target, now).await.map(|()| false));
+        if let Err(error) = target::test(api, &mut movers, &target, now).await {
+            errors.push(error);
+        }
     }
     for schedule in Schedule::list(api).await? {
         let before = schedule.status();
@@ -125,26 +128,30 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
             _ => {}
         }
         has_running_steps |= status.is_running();
-        results.push(result.map(|status| status != before && !status.is_running()));
+        match result {
+            Ok(status) => ended_a_run |= status != before && !status.is_running(),
+            Err(error) => errors.push(error),
+        }
     }
-    for error in populate::advance_all(api, &mut movers, &mut failures).await {
-        results.push(Err(error));
-    }
+    errors.extend(populate::advance_all(api, &mut movers, &mut failures).await);
     let mut requests = restore::advance_all(api, &mut movers, &mut failures).await;
     requests.extend(listing::advance_all(api, &mut movers, now).await);
-    for is_unfinished in requests {
-        has_running_steps |= matches!(is_unfinished, Ok(true));
-        results.push(is_unfinished.map(|_| false));
+    for request in requests {
+        match request {
+            Ok(is_unfinished) => has_running_steps |= is_unfinished,
+            Err(error) => errors.push(error),
+        }
     }
     report(api, failures).await;
-    let errors =
-        results.iter().filter_map(|it| it.as_ref().err()).inspect(|error| log(error)).count();
-    let is_idle = errors == 0 && !has_running_steps && !movers.is_any_wanted();
+    for error in &errors {
+        log(error);
+    }
+    let is_idle = errors.is_empty() && !has_running_steps && !movers.is_any_wanted();
     // After an error, a Job may be wanted without having been asked for.
-    if errors == 0 {
+    if errors.is_empty() {
         movers.delete_unwanted().await?;
     }
-    Ok(Pass { ended_a_run: results.iter().any(|it| matches!(it, Ok(true))), is_idle })
+    Ok(Pass { ended_a_run, is_idle })
 }
 
 /// Tells the cluster which jobs fail and why, for `holdfast status` and the alerts.

@@ -25,7 +25,7 @@ const DEADLINE_SECONDS: u64 = 86_400;
 const MIN_READ_RATE: u64 = 5 << 20;
 /// A Job whose pod has not started for this long is reported as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(600);
-/// For a test of a target. It leaves time to report a pod that does not start.
+/// The deadline of a test, listing or lookup. It leaves time to report a pod that does not start.
 const BRIEF_DEADLINE_SECONDS: u64 = 900;
 /// Progress is not worth waiting for a node that is down.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ pub struct Task<'a> {
     /// The namespace that has asked for it; empty for an administrator.
     tenant: &'a str,
     target: &'a Value,
-    /// Of its certificate; `None` if it needs no cluster.
+    /// The subject of its certificate; `None` if it needs no cluster.
     subject: Option<Subject>,
     deadline_seconds: u64,
     retries: u32,
@@ -98,7 +98,7 @@ impl<'a> Task<'a> {
     /// Adds the time for reading `bytes` at `limit` bytes per second, because the next Job would have to
     /// read them all again.
     pub fn reading(self, bytes: u64, limit: Option<u64>) -> Self {
-        let rate = limit.map_or(MIN_READ_RATE, |it| (it / 2).clamp(1, MIN_READ_RATE));
+        let rate = limit.map_or(MIN_READ_RATE, |limit| (limit / 2).clamp(1, MIN_READ_RATE));
         Self {
             deadline_seconds: (self.deadline_seconds + bytes / rate).min(i32::MAX as u64),
             ..self
@@ -139,7 +139,7 @@ impl<'a> Movers<'a> {
     /// [`Error::Failed`] with the mover's last message.
     pub async fn state(&mut self, task: &Task<'_>) -> Result<State> {
         self.wanted.insert(task.name.clone());
-        let Some(job) = self.jobs.iter().find(|it| name(it) == task.name) else {
+        let Some(job) = self.jobs.iter().find(|job| name(job) == task.name) else {
             return Ok(State::Absent);
         };
         if is_condition_true(job, "Complete") {
@@ -230,12 +230,11 @@ impl<'a> Movers<'a> {
         let mut template = template.ok_or_else(|| {
             Error::Failed(format!("PodTemplate {TEMPLATE} is missing; install the chart again"))
         })?;
-        arguments.extend(self.api.cluster.endpoints().iter().map(|it| format!("--endpoints={it}")));
-        match self
-            .api
-            .create(&self.path, &job(task, template["template"].take(), arguments))
-            .await?
-        {
+        for endpoint in self.api.cluster.endpoints() {
+            arguments.push(format!("--endpoints={endpoint}"));
+        }
+        let manifest = job(task, template["template"].take(), arguments);
+        match self.api.create(&self.path, &manifest).await? {
             Some(job) => certificate::provide(self.api, &job).await,
             None => Ok(()),
         }
@@ -249,10 +248,7 @@ impl<'a> Movers<'a> {
     /// Stops the Jobs whose state was not asked for.
     pub async fn delete_unwanted(self) -> Result<()> {
         for job in &self.jobs {
-            if !self.wanted.contains(name(job))
-                && !is_condition_true(job, "Complete")
-                && !is_condition_true(job, "Failed")
-            {
+            if !self.wanted.contains(name(job)) && !has_ended(job) {
                 self.api.delete(&self.path, job).await?;
             }
         }
@@ -260,13 +256,14 @@ impl<'a> Movers<'a> {
     }
 }
 
+fn has_ended(job: &Value) -> bool {
+    is_condition_true(job, "Complete") || is_condition_true(job, "Failed")
+}
+
 fn has_turn<'j>(task: &Task<'_>, limit: usize, jobs: impl Iterator<Item = &'j Value>) -> bool {
     let (kind, _hash) = task.name.rsplit_once('-').unwrap_or_default();
-    let unfinished = Vec::from_iter(jobs.filter(|job| {
-        name(job).starts_with(kind)
-            && !is_condition_true(job, "Complete")
-            && !is_condition_true(job, "Failed")
-    }));
+    let unfinished =
+        Vec::from_iter(jobs.filter(|job| name(job).starts_with(kind) && !has_ended(job)));
     let own =
         unfinished.iter().filter(|job| job["metadata"]["labels"][TENANT_LABEL] == task.tenant);
     unfinished.len() < limit && (task.tenant.is_empty() || own.count() < MAX_PER_TENANT)
@@ -446,7 +443,8 @@ mod tests {
             weights.push((node, term["weight"].as_u64().unwrap()));
         }
         assert_eq!(weights, [("one", 99), ("three", 1), ("two", 100)]);
-        let variables = items(pod, "/containers/0/env").iter().map(|it| text(it, "/name"));
+        let variables =
+            items(pod, "/containers/0/env").iter().map(|variable| text(variable, "/name"));
         assert_eq!(Vec::from_iter(variables), ["KEPT", HOST_VARIABLE]);
     }
 

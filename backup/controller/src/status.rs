@@ -30,7 +30,7 @@ pub enum State {
 #[serde(default, rename_all = "camelCase")]
 pub struct Status {
     pub state: State,
-    /// Of the schedule and its target, when the last run started.
+    /// The revision of the schedule and its target, when the last run started.
     pub revision: String,
     /// The last value of the annotation `holdfast.dev/run-now` that was acted on.
     pub run_now: String,
@@ -91,7 +91,7 @@ pub struct Step {
     /// Since when its calls fail with errors that usually pass.
     #[serde(skip_serializing_if = "is_default")]
     pub blocked_time: Option<Timestamp>,
-    /// Of the last attempt, until another makes progress.
+    /// The error of the last attempt, until another makes progress.
     #[serde(skip_serializing_if = "is_default")]
     pub error: String,
     /// How far its Job was at `progress_time`, or what blocks it.

@@ -26,7 +26,7 @@ pub struct Worker<'a> {
     pub schedule: &'a Schedule,
     /// Null for a SnapshotSchedule.
     pub target: &'a Value,
-    /// Of the schedule. A Job is replaced when it changes.
+    /// The revision of the schedule. A Job is replaced when it changes.
     pub revision: &'a str,
     pub step: &'a Step,
     pub now: Timestamp,

@@ -28,6 +28,7 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
     let recorded = BTreeMap::from_iter(
         cluster.volumes.iter().map(|volume| (&volume.volume_id, time_of(volume.backup_unix_ms))),
     );
+    // A base is deleted below unless its schedule still selects one of its volumes.
     let mut unused = BTreeSet::from_iter(bases.iter().map(|base| &base.group_id));
     let mut due = BTreeMap::new();
     let mut is_complete = true;
@@ -37,6 +38,7 @@ pub async fn run(api: &Api, enabled: bool) -> Result<()> {
         let own = Vec::from_iter(bases.iter().filter(|base| series.contains(base)));
         let claims = match claims::selected(api, schedule).await {
             Err(Error::Failed(_)) => {
+                // It is not known which claims the schedule selects, so all its bases stay.
                 for base in own {
                     unused.remove(&base.group_id);
                 }
@@ -120,7 +122,8 @@ fn last_backup(
     let finished = bases.iter().filter(|base| has_volume(&base.volume_id) && !is_unfinished(base));
     let base = finished.map(|base| time_of(base.created_unix_ms)).min();
     let successes = [base, status.last_success_time].into_iter().flatten();
-    successes.filter(|time| !is_misdated(*time, now)).max().unwrap_or_default().min(recorded)
+    let last_success = successes.filter(|time| !is_misdated(*time, now)).max();
+    last_success.unwrap_or_default().min(recorded)
 }
 
 #[cfg(test)]

@@ -20,9 +20,9 @@ use types::REGION;
 
 /// The unit in which data are lost, and in which writes are kept.
 pub const BLOCK_BYTES: usize = 4096;
-/// Of 1 MiB each.
+/// A cached segment takes 1 MiB.
 const CACHED_SEGMENTS: usize = 64;
-/// Of about 0.5 MiB each.
+/// A cached folder takes about 0.5 MiB.
 const CACHED_FOLDERS: usize = 32;
 
 pub type Block = [u8; BLOCK_BYTES];

@@ -41,7 +41,7 @@ impl Archive {
     /// Adds a value as JSON.
     ///
     /// # Errors
-    /// The same as [`Self::text`].
+    /// If `name` is not a relative path inside the archive, or `value` cannot be serialized.
     pub fn json(&mut self, name: &str, value: &impl Serialize) -> Result<()> {
         let mut value = serde_json::to_value(value)?;
         redact::json(&mut value);

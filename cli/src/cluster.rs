@@ -188,7 +188,9 @@ fn resyncing(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
     let up =
         |id: u64| cluster.nodes.iter().any(|node| node.node == id && node.state() == NodeState::Up);
     // A replica on a failed disk does not resync, however long the caller waits.
-    let failed = |r: &Replica| up(r.node) && r.status() == client::api::ReplicaStatus::Down;
+    let failed = |replica: &Replica| {
+        up(replica.node) && replica.status() == client::api::ReplicaStatus::Down
+    };
     let waiting = |replica: &Replica| {
         let concerns = replica.node == node || up(replica.node);
         concerns

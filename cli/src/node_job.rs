@@ -60,7 +60,7 @@ impl InstallationOptions {
     /// `installed` is the spec of the pods of `holdfast-node`, or null.
     fn over(&self, installed: &Value) -> Result<Installation> {
         let named = |list, name: &str| {
-            items(installed, list).iter().find(|it| it["name"] == name).unwrap_or(&Value::Null)
+            items(installed, list).iter().find(|item| item["name"] == name).unwrap_or(&Value::Null)
         };
         let replicator = named("/containers", "replicator");
         let image = self.image.as_deref().or(replicator["image"].as_str()).with_context(|| {

@@ -146,7 +146,8 @@ fn list(all: &[Found], output: Output) -> Result<()> {
             let orphan = &found.orphan;
             let (kind, name) = found.kind_and_name();
             let labels = [&orphan.claim, &orphan.volume_name];
-            let volume = labels.into_iter().find(|it| !it.is_empty()).unwrap_or(&orphan.volume_id);
+            let volume =
+                labels.into_iter().find(|label| !label.is_empty()).unwrap_or(&orphan.volume_id);
             let (used, version) = match (orphan.snapshot_name.is_empty(), orphan.partly_resynced) {
                 (false, _) => ("-".to_owned(), "-".to_owned()),
                 (true, true) => (size(orphan.allocated_bytes), "partly resynced".to_owned()),

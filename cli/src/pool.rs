@@ -144,7 +144,8 @@ pub async fn pool(target: &Target, command: PoolCommand, output: Output) -> Resu
 
 fn to_json(node: &Node, pool: &Pool) -> Value {
     let mut value = json!(pool);
-    (value["node"], value["node_name"]) = (json!(node.node), json!(node.name));
+    value["node"] = json!(node.node);
+    value["node_name"] = json!(node.name);
     value
 }
 
@@ -154,8 +155,10 @@ async fn list(target: &Target, only: Option<String>, output: Output) -> Result<(
         None => target.client().view_cluster(ClusterView::NeedsAttention).await?.nodes,
     };
     let report = async |node: &Node| {
-        let up = Some(node).filter(|node| node.state() == NodeState::Up)?;
-        target.reach(up, REPORT_TIMEOUT).await.ok()?.get_node().await.ok()
+        if node.state() != NodeState::Up {
+            return None;
+        }
+        target.reach(node, REPORT_TIMEOUT).await.ok()?.get_node().await.ok()
     };
     let reports = futures::future::join_all(nodes.iter().map(report)).await;
     let mut table = Table::new(&[
@@ -192,7 +195,7 @@ async fn list(target: &Target, only: Option<String>, output: Output) -> Result<(
             ]);
         }
     }
-    output.line(if output.json { json!(values).to_string() } else { table.render() }.trim_end())
+    output.show(&json!(values), || table)
 }
 
 /// Waits until the pool `id` has no replicas. Fails if its drain was ended or is blocked.
@@ -202,13 +205,14 @@ async fn drained(client: &Client, id: &str) -> Result<()> {
     loop {
         let cluster = client.get_cluster().await?;
         let mut pools = cluster.nodes.iter().flat_map(|node| &node.pools);
-        let Some(pool) = pools.find(|it| it.pool_id == id && it.replica_count > 0) else {
+        let Some(pool) = pools.find(|pool| pool.pool_id == id && pool.replica_count > 0) else {
             return Ok(());
         };
         if pool.mode() != PoolMode::Draining {
             bail!("the drain was ended: {} is now {}", pool.path, pool.mode());
         }
-        if core::mem::replace(&mut shown, pool.replica_count) != pool.replica_count {
+        if shown != pool.replica_count {
+            shown = pool.replica_count;
             eprintln!("Replicas left in {}: {shown}", pool.path);
         }
         match obstacles(&cluster, pool) {
@@ -225,9 +229,12 @@ async fn drained(client: &Client, id: &str) -> Result<()> {
 
 /// Why each replica is still in `pool`; `None` while one of their volumes is being rebuilt.
 fn obstacles(cluster: &GetClusterResponse, pool: &Pool) -> Option<Vec<String>> {
-    let there = |it: &Replica| it.pool_id == pool.pool_id && it.status() != ReplicaStatus::Deleting;
-    let arrives =
-        |it: &Replica| matches!(it.status(), ReplicaStatus::Rebuilding | ReplicaStatus::Stale);
+    let there = |replica: &Replica| {
+        replica.pool_id == pool.pool_id && replica.status() != ReplicaStatus::Deleting
+    };
+    let arrives = |replica: &Replica| {
+        matches!(replica.status(), ReplicaStatus::Rebuilding | ReplicaStatus::Stale)
+    };
     let obstacle = |volume: &Volume| {
         let why = match volume.rebuild_blocked.as_str() {
             _ if in_sync(volume) == 0 => "no in-sync replica is reachable",

@@ -60,8 +60,9 @@ pub fn preflight(
         }
         table
     })?;
-    let failed =
-        results.iter().filter(|(_, checks)| checks.iter().any(|it| it["outcome"] == "missing"));
+    let failed = results
+        .iter()
+        .filter(|(_, checks)| checks.iter().any(|check| check["outcome"] == "missing"));
     let failed: Vec<&str> = failed.map(|(node, _)| node.as_str()).collect();
     ensure!(failed.is_empty(), "requirements are missing on {}", failed.join(", "));
     Ok(())
@@ -156,7 +157,9 @@ fn collect(kubectl: &Kubectl, namespace: &str, timeout: Duration) -> Result<Resu
 /// The checks of `pod`, or `None` while it is worth waiting for them.
 fn checks_of(kubectl: &Kubectl, pod: &Value, late: bool) -> Option<Vec<Value>> {
     let status = &pod["status"]["initContainerStatuses"][0];
-    let failure = if ["state", "lastState"].iter().any(|it| status[it]["terminated"].is_object()) {
+    let has_ended =
+        ["state", "lastState"].iter().any(|field| status[field]["terminated"].is_object());
+    let failure = if has_ended {
         let namespace = text(pod, "/metadata/namespace");
         let name = text(pod, "/metadata/name");
         let log = kubectl.run(&["logs", "-n", namespace, name, "-c", CONTAINER]);

@@ -43,7 +43,11 @@ pub fn text(text: &str) -> Cow<'_, str> {
 pub fn json(value: &mut Value) {
     match value {
         Value::String(string) => *string = text(string).into_owned(),
-        Value::Array(items) => items.iter_mut().for_each(json),
+        Value::Array(items) => {
+            for item in items {
+                json(item);
+            }
+        }
         Value::Object(fields) => {
             for (name, value) in fields {
                 if value.is_string() && SECRET_NAME.is_match(name) {

@@ -4,7 +4,7 @@ use crate::connection::kubectl::Kubectl;
 use crate::output::Output;
 use anyhow::{Result, bail};
 use client::Client;
-use client::api::{RevertVolumeRequest, Snapshot};
+use client::api::RevertVolumeRequest;
 use health::kubernetes::revert_refusal;
 use health::label;
 use serde_json::{Value, json};
@@ -29,12 +29,12 @@ pub(crate) async fn revert(
     let RevertArguments { volume, snapshot, undo_name } = arguments;
     let volume = client.find_volume(&volume).await?;
     let own = client.all_snapshots(&volume.volume_id).await?;
-    let by_name = own.iter().find(|it| it.name == snapshot);
-    let Snapshot { snapshot_id, .. } =
-        match by_name.or_else(|| own.iter().find(|it| names(&snapshot, &it.claim))) {
-            Some(found) => found.clone(),
-            None => client.find_snapshot(&snapshot).await?,
-        };
+    let by_name = own.iter().find(|candidate| candidate.name == snapshot);
+    let by_claim = own.iter().find(|candidate| names(&snapshot, &candidate.claim));
+    let snapshot_id = match by_name.or(by_claim) {
+        Some(found) => found.snapshot_id.clone(),
+        None => client.find_snapshot(&snapshot).await?.snapshot_id,
+    };
     let undo_name =
         undo_name.unwrap_or(format!("before-revert-{}", UNIX_EPOCH.elapsed()?.as_millis()));
     let request =
@@ -64,13 +64,14 @@ pub(crate) async fn check_pods(
         .query_list(&["pods,persistentvolumes", "--all-namespaces"])
         .await
         .unwrap_or_default();
-    let claim = |it: &Value| {
-        let (spec, bound) = (&it["spec"], &it["spec"]["claimRef"]);
+    let claim = |object: &Value| {
+        let spec = &object["spec"];
+        let bound = &spec["claimRef"];
         let claim = format!("{}/{}", bound["namespace"].as_str()?, bound["name"].as_str()?);
         let meant = names(volume, &claim)
-            || it["metadata"]["name"] == *volume
+            || object["metadata"]["name"] == *volume
             || spec["csi"]["volumeHandle"] == *volume;
-        (meant && it["status"]["phase"] == "Bound").then_some(claim)
+        (meant && object["status"]["phase"] == "Bound").then_some(claim)
     };
     if let [claim] = &Vec::from_iter(objects.iter().filter_map(claim))[..]
         && let Some(refusal) = revert_refusal(claim, &objects)

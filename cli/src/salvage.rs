@@ -72,6 +72,7 @@ async fn choose(
             Err(error) => unusable.push(format!("{error:#}.")),
         }
     }
+    // A complete replica is preferred to a newer one that may mix old and new data.
     let newest = plans.into_iter().max_by_key(|(_, plan)| {
         (!plan.partly_resynced, plan.mark_epoch, plan.mark_number, plan.in_sync_until_unix_ms)
     });

@@ -93,15 +93,14 @@ async fn list(target: &Target, volume: Option<String>, output: Output) -> Result
         Some(text) => client.find_volume(&text).await.map_or(text, |found| found.volume_id),
     };
     let mut snapshots = client.all_snapshots(&volume).await?;
-    snapshots.sort_by_key(|it| it.created_unix_ms);
+    snapshots.sort_by_key(|snapshot| snapshot.created_unix_ms);
     show(target, &snapshots, output).await
 }
 
 async fn show(target: &Target, snapshots: &[Snapshot], output: Output) -> Result<()> {
     let space = space::measure(target).await.unwrap_or_default();
-    output.show(&snapshots.iter().map(|it| snapshot_json(it, &space)).collect::<Value>(), || {
-        table(snapshots, &space)
-    })
+    let json: Value = snapshots.iter().map(|snapshot| snapshot_json(snapshot, &space)).collect();
+    output.show(&json, || table(snapshots, &space))
 }
 
 fn table(snapshots: &[Snapshot], space: &BTreeMap<String, Space>) -> Table {

@@ -79,9 +79,10 @@ impl<'s> Clones<'s> {
 
 /// The columns USED, SHARED and FREED IF DELETED.
 pub fn cells(space: Option<&Space>) -> [String; 3] {
-    space.map_or(["-"; 3].map(String::from), |it| {
-        [it.used_bytes, it.shared_bytes, it.exclusive_bytes].map(size)
-    })
+    match space {
+        Some(space) => [space.used_bytes, space.shared_bytes, space.exclusive_bytes].map(size),
+        None => ["-"; 3].map(String::from),
+    }
 }
 
 /// Prints the volumes, largest first, each with its snapshots from old to new, and then their families.
@@ -93,7 +94,8 @@ pub async fn space(target: &Target, volume: Option<String>, output: Output) -> R
             (vec![found.clone()], Vec::new(), found.volume_id)
         }
         None => {
-            client.get_cluster().await.map(|it| (it.volumes, it.deleted_volumes, String::new()))?
+            let cluster = client.get_cluster().await?;
+            (cluster.volumes, cluster.deleted_volumes, String::new())
         }
     };
     let mut snapshots = BTreeMap::<_, Vec<Snapshot>>::new();
@@ -105,7 +107,7 @@ pub async fn space(target: &Target, volume: Option<String>, output: Output) -> R
     let labels =
         volumes.iter().chain(&deleted).map(|volume| (volume.volume_id.as_str(), label(volume)));
     let clones = Clones::of(&nodes, &labels.collect());
-    volumes.sort_by_key(|it| Reverse(space.get(&it.volume_id)));
+    volumes.sort_by_key(|volume| Reverse(space.get(&volume.volume_id)));
     let mut table = Table::new(&["NAME", "KIND", "SIZE", "USED", "SHARED", "FREED IF DELETED"]);
     let mut json = Vec::new();
     let mut row = |of: &Volume, kind: &str, id: &str, name: &str, bytes: u64| {
@@ -127,9 +129,9 @@ pub async fn space(target: &Target, volume: Option<String>, output: Output) -> R
             row(volume, kind, &volume.volume_id, label(volume), volume.size_bytes);
             let mut own = snapshots.remove(&volume.volume_id).unwrap_or_default();
             own.sort_by_key(|snapshot| (snapshot.sequence, snapshot.created_unix_ms));
-            for it in &own {
-                let name = if it.claim.is_empty() { &it.name } else { &it.claim };
-                row(volume, "snapshot", &it.snapshot_id, name, it.size_bytes);
+            for snapshot in &own {
+                let name = if snapshot.claim.is_empty() { &snapshot.name } else { &snapshot.claim };
+                row(volume, "snapshot", &snapshot.snapshot_id, name, snapshot.size_bytes);
             }
         }
     }

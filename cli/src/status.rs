@@ -107,7 +107,8 @@ fn headline(seen: &Observation, verdict: &Verdict) -> String {
     let mut text = verdict.health.name().to_owned();
     let nodes = &seen.cluster.nodes;
     // In the conditions before this one, the state of the other members is not known.
-    let known = verdict.reasons.iter().all(|it| it.condition >= health::Condition::NoLeader);
+    let known =
+        verdict.reasons.iter().all(|reason| reason.condition >= health::Condition::NoLeader);
     if !nodes.is_empty() && known {
         let up = nodes.iter().filter(|node| state(seen, node) == "up").count();
         let volumes = match (&seen.leader_error, seen.cluster.volume_count) {

@@ -19,8 +19,10 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Line count and timeout for each container's log.
-const POD_LOG: (u32, Duration) = (10_000, Duration::from_secs(20));
+/// The lines that are fetched of each container's log.
+const LOG_LINES: u32 = 10_000;
+/// The timeout for each log, and for the version of Kubernetes.
+const KUBECTL_TIMEOUT: Duration = Duration::from_secs(20);
 
 const README: &str = "\
 Created by `holdfast support`. These commands read the archive without unpacking it:
@@ -69,7 +71,9 @@ pub async fn support(
     add_cluster(&mut archive, &gathered)?;
     let mut versions = versions(&gathered);
     let missing = &mut gathered.missing;
-    missing.extend(gathered.seen.leader_error.iter().map(|error| format!("volumes: {error}")));
+    if let Some(error) = &gathered.seen.leader_error {
+        missing.push(format!("volumes: {error}"));
+    }
 
     progress.step(1, 3, "reading objects and logs");
     let mut kubernetes =
@@ -78,7 +82,8 @@ pub async fn support(
     archive.json(KUBERNETES, &kubernetes)?;
     if let Source::Kubectl(kubectl, ..) = &source {
         add_pod_logs(&mut archive, kubectl, &kubernetes, missing).await?;
-        versions.extend(note(missing, "version", kubectl.query(&["version"], POD_LOG.1).await));
+        let version = kubectl.query(&["version"], KUBECTL_TIMEOUT).await;
+        versions.extend(note(missing, "version", version));
     }
 
     progress.step(2, 3, "writing the archive");
@@ -99,7 +104,10 @@ pub async fn support(
 }
 
 fn note<T>(missing: &mut Vec<String>, what: &str, result: Result<T>) -> Option<T> {
-    result.map_err(|error| missing.push(format!("{what}: {error:#}"))).ok()
+    if let Err(error) = &result {
+        missing.push(format!("{what}: {error:#}"));
+    }
+    result.ok()
 }
 
 fn lines(lines: impl IntoIterator<Item = String>) -> String {
@@ -107,11 +115,11 @@ fn lines(lines: impl IntoIterator<Item = String>) -> String {
 }
 
 fn versions(gathered: &Gathered) -> Vec<String> {
-    let nodes = gathered
-        .diagnostics
-        .iter()
-        .map(|(name, d)| format!("{name}: replicator {}, Linux {}", d.version, d.kernel));
-    [format!("holdfast {}", env!("CARGO_PKG_VERSION"))].into_iter().chain(nodes).collect()
+    let mut versions = vec![format!("holdfast {}", env!("CARGO_PKG_VERSION"))];
+    for (name, node) in &gathered.diagnostics {
+        versions.push(format!("{name}: replicator {}, Linux {}", node.version, node.kernel));
+    }
+    versions
 }
 
 fn add_cluster(archive: &mut Archive, gathered: &Gathered) -> Result<()> {
@@ -139,7 +147,8 @@ async fn add_pod_logs(
     kubernetes: &Kubernetes,
     missing: &mut Vec<String>,
 ) -> Result<()> {
-    let mut logs = objects::logs(kubectl, objects::containers(&kubernetes.objects), POD_LOG);
+    let containers = objects::containers(&kubernetes.objects);
+    let mut logs = objects::logs(kubectl, containers, LOG_LINES, KUBECTL_TIMEOUT);
     while let Some((container, log)) = logs.next().await {
         let name = format!("logs/{}.log", container.path());
         if let Some(log) = note(missing, &name, log) {

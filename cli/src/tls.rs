@@ -25,12 +25,17 @@ impl TlsStatus {
     /// Queries all `nodes` that are up, concurrently.
     pub async fn query(target: &Target, nodes: &[Node]) -> Self {
         let report = async |node: &Node| {
-            let node = Some(node).filter(|node| node.state() == NodeState::Up)?;
+            if node.state() != NodeState::Up {
+                return None;
+            }
             target.reach(node, QUERY_TIMEOUT).await.ok()?.get_node().await.ok()
         };
         let entry = async |node: &Node| {
-            let report = report(node).await;
-            (node.name.clone(), report.map_or((UNKNOWN, None), |r| (mode(r.tls.as_ref()), r.tls)))
+            let status = match report(node).await {
+                Some(report) => (mode(report.tls.as_ref()), report.tls),
+                None => (UNKNOWN, None),
+            };
+            (node.name.clone(), status)
         };
         Self(join_all(nodes.iter().map(entry)).await.into_iter().collect())
     }
@@ -50,9 +55,10 @@ impl TlsStatus {
         let first =
             self.0.values().filter_map(|(_, tls)| Some(tls.as_ref()?.expires_unix_seconds)).min();
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-        parts.extend(first.map(|end| {
-            format!("certificates valid for {} more days", end.saturating_sub(now) / 86_400)
-        }));
+        if let Some(end) = first {
+            let days = end.saturating_sub(now) / 86_400;
+            parts.push(format!("certificates valid for {days} more days"));
+        }
         format!("connections: {}", parts.join("; "))
     }
 

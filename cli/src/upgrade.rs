@@ -16,26 +16,30 @@ fn goal(cluster: &GetClusterResponse) -> u32 {
 /// One line about the releases and the cluster version; empty if they are not known. Finalizing
 /// cannot be undone, so it is advised only if `cluster` is the answer of the leader.
 pub fn summary(cluster: &GetClusterResponse, from_leader: bool) -> String {
-    let releases =
-        cluster.nodes.iter().map(|node| node.release.as_str()).filter(|it| !it.is_empty());
+    let releases = cluster
+        .nodes
+        .iter()
+        .map(|node| node.release.as_str())
+        .filter(|release| !release.is_empty());
     let releases = Vec::from_iter(BTreeSet::from_iter(releases)).join(" and ");
     let version = cluster.version;
     let goal = goal(cluster);
     let behind = cluster.nodes.iter().filter(|node| node.newest_version < goal).count();
-    let progress = match behind {
-        _ if releases.is_empty() => return String::new(),
-        _ if !from_leader => {
-            return format!("Holdfast {releases}, cluster version unknown without a leader");
-        }
-        _ if goal == version => String::new(),
-        _ if cluster.nodes.iter().any(|node| node.diverged) => {
-            format!("; version {goal} waits because the metadata of a node differ")
-        }
-        0 => format!("; `holdfast cluster finalize` raises it to {goal}"),
-        _ => format!(
-            "; version {goal} waits for the update of {behind} of {} nodes",
-            cluster.nodes.len()
-        ),
+    if releases.is_empty() {
+        return String::new();
+    }
+    if !from_leader {
+        return format!("Holdfast {releases}, cluster version unknown without a leader");
+    }
+    let progress = if goal == version {
+        String::new()
+    } else if cluster.nodes.iter().any(|node| node.diverged) {
+        format!("; version {goal} waits because the metadata of a node differ")
+    } else if behind == 0 {
+        format!("; `holdfast cluster finalize` raises it to {goal}")
+    } else {
+        let all = cluster.nodes.len();
+        format!("; version {goal} waits for the update of {behind} of {all} nodes")
     };
     format!("Holdfast {releases}, cluster version {version}{progress}")
 }
@@ -51,15 +55,15 @@ pub async fn version(target: &Target, output: Output) -> Result<()> {
         Err(_) => client.view_cluster(ClusterView::Members).await?,
     };
     if output.json {
-        let node = |it: &Node| {
+        let node_json = |node: &Node| {
             json!({
-                "name": it.name,
-                "release": it.release,
-                "oldest_version": it.oldest_version,
-                "newest_version": it.newest_version,
+                "name": node.name,
+                "release": node.release,
+                "oldest_version": node.oldest_version,
+                "newest_version": node.newest_version,
             })
         };
-        let nodes = Value::from_iter(cluster.nodes.iter().map(node));
+        let nodes = Value::from_iter(cluster.nodes.iter().map(node_json));
         return output.line(&json!({ "version": cluster.version, "nodes": nodes }).to_string());
     }
     output.line(&format!("{}\n", summary(&cluster, from_leader)))?;

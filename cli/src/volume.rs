@@ -200,10 +200,10 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             let passphrases = keys.read()?;
             let is_clone = from_volume.is_some();
             let source = snapshot::source(&client, from_snapshot, from_volume).await?;
-            let (source, source_size, source_fs_type) = source
-                .map_or((None, 0, String::new()), |found| {
-                    (Some(found.source), found.size_bytes, found.fs_type)
-                });
+            let (source, source_size, source_fs_type) = match source {
+                Some(found) => (Some(found.source), found.size_bytes, found.fs_type),
+                None => (None, 0, String::new()),
+            };
             let request = CreateVolumeRequest {
                 name,
                 size_bytes: size.unwrap_or(source_size),
@@ -281,10 +281,10 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         VolumeCommand::Detach { volume, force } => {
             let found = client.find_volume(&volume).await?;
             let nodes = client.get_cluster().await?.nodes;
-            if nodes
+            let is_node_down = nodes
                 .iter()
-                .any(|it| it.node == found.attached_node && it.state() == NodeState::Down)
-            {
+                .any(|node| node.node == found.attached_node && node.state() == NodeState::Down);
+            if is_node_down {
                 let node = &found.attached_node_name;
                 ensure!(
                     force,
@@ -294,9 +294,10 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
                 return done(output, &found.volume_id, "fenced");
             }
             let node = target.node(found.attached_node).await?;
-            match force {
-                true => node.force_detach_volume(&found.volume_id).await?,
-                false => node.detach_volume(&found.volume_id).await?,
+            if force {
+                node.force_detach_volume(&found.volume_id).await?;
+            } else {
+                node.detach_volume(&found.volume_id).await?;
             }
             done(output, &found.volume_id, "detached")
         }
@@ -352,10 +353,11 @@ async fn list(client: &Client, output: Output) -> Result<()> {
 /// If standard output is closed.
 pub fn show(volume: &Volume, output: Output) -> Result<()> {
     output.show(&volume_json(volume), || table(core::slice::from_ref(volume)))?;
-    match settings::non_default(volume).as_slice() {
-        changed if changed.is_empty() || output.json => Ok(()),
-        changed => output.line(&format!("\n{}", changed.join("\n"))),
+    let changed = settings::non_default(volume);
+    if changed.is_empty() || output.json {
+        return Ok(());
     }
+    output.line(&format!("\n{}", changed.join("\n")))
 }
 
 /// The name of a volume's state. An attached volume whose I/O fails is shown as "failed".

@@ -183,8 +183,8 @@ impl Harness<'_> {
 
     async fn pool_of(&self, volume: &Volume) -> Result<IoStatistics> {
         let mut pools = self.node.get_statistics().await?.pools.into_iter();
-        let pool =
-            pools.find(|pool| pool.replicas.iter().any(|it| it.volume_id == volume.volume_id));
+        let pool = pools
+            .find(|pool| pool.replicas.iter().any(|replica| replica.volume_id == volume.volume_id));
         Ok(pool.and_then(|pool| pool.io).unwrap_or_default())
     }
 }

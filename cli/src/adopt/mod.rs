@@ -60,14 +60,18 @@ pub async fn adopt(
     } else if output.json || !plan.steps.is_empty() {
         output.show(&json!(plan), || table(&plan))?;
     }
-    plan.notes.iter().chain(&plan.refused).for_each(|line| eprintln!("{line}"));
+    for line in plan.notes.iter().chain(&plan.refused) {
+        eprintln!("{line}");
+    }
     if plan.steps.is_empty() {
         eprintln!("There is nothing to adopt, so nothing was changed.");
     } else if !prints_objects
         && arguments.confirmation.ask("Apply these changes to Kubernetes?")?
         && let Some(kubectl) = &kubectl
     {
-        plan.steps.iter().try_for_each(|step| execute(kubectl, step))?;
+        for step in &plan.steps {
+            execute(kubectl, step)?;
+        }
         eprintln!("Done. Pods can now use these claims.");
     }
     ensure!(
@@ -88,11 +92,17 @@ pub async fn adopt_restored(
     let arguments = AdoptArguments { volume: Some(volume_id.into()), ..AdoptArguments::default() };
     let mut plan = prepare(options, Some(kubectl), &arguments).await?;
     ensure!(plan.refused.is_empty(), "{}", plan.refused.join("; "));
-    plan.notes.iter().for_each(|note| eprintln!("{note}"));
-    for step in plan.steps.iter_mut().filter(|it| it.object["kind"] == "PersistentVolumeClaim") {
+    for note in &plan.notes {
+        eprintln!("{note}");
+    }
+    for step in plan.steps.iter_mut().filter(|step| step.object["kind"] == "PersistentVolumeClaim")
+    {
         step.object["metadata"]["labels"] = labels.clone();
     }
-    plan.steps.iter().try_for_each(|step| execute(kubectl, step))
+    for step in &plan.steps {
+        execute(kubectl, step)?;
+    }
+    Ok(())
 }
 
 async fn prepare(
@@ -107,7 +117,10 @@ async fn prepare(
     }
     let only =
         arguments.volume.as_ref().map(|name| find(&seen.cluster.volumes, name)).transpose()?;
-    snapshots.retain(|it| it.ready && !it.claim.is_empty() && only.is_none());
+    if only.is_some() {
+        snapshots.clear();
+    }
+    snapshots.retain(|snapshot| snapshot.ready && !snapshot.claim.is_empty());
     let mut kubernetes = Kubernetes::default();
     let mut notes = Vec::new();
     if let Some(kubectl) = kubectl {
@@ -129,13 +142,17 @@ async fn prepare(
         overrides: &arguments.overrides,
     };
     let mut plan = planner.plan(only, &snapshots);
-    notes.extend(kubectl.iter().flat_map(|kubectl| missing_secrets(kubectl, &plan)));
+    if let Some(kubectl) = kubectl {
+        notes.extend(missing_secrets(kubectl, &plan));
+    }
     plan.notes.extend(notes);
     Ok(plan)
 }
 
 fn find<'v>(volumes: &'v [Volume], name: &str) -> Result<&'v Volume> {
-    let named = |it: &&Volume| is_live(it) && [&*it.volume_id, &it.name, &it.claim].contains(&name);
+    let named = |volume: &&Volume| {
+        is_live(volume) && [&*volume.volume_id, &volume.name, &volume.claim].contains(&name)
+    };
     match volumes.iter().filter(named).collect::<Vec<_>>()[..] {
         [volume] => Ok(volume),
         [] => {
@@ -151,7 +168,7 @@ fn missing_secrets(kubectl: &Kubectl, plan: &Plan) -> Vec<String> {
     let secrets =
         plan.steps.iter().filter_map(|step| step.object.pointer("/spec/csi/nodeStageSecretRef"));
     let secrets: BTreeSet<_> =
-        secrets.map(|it| (text(it, "/namespace"), text(it, "/name"))).collect();
+        secrets.map(|secret| (text(secret, "/namespace"), text(secret, "/name"))).collect();
     let note = |(namespace, name)| {
         let get =
             ["get", "secret", "--ignore-not-found", "-o", "name", "-n", namespace, "--", name];

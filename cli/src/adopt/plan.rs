@@ -60,9 +60,14 @@ impl Planner<'_> {
     pub fn plan(&self, only: Option<&Volume>, snapshots: &[Snapshot]) -> Plan {
         let mut plan = Plan::default();
         let all = self.cluster.volumes.iter().filter(|volume| is_live(volume));
-        let volumes: Vec<&Volume> = only.map_or_else(|| all.collect(), |volume| vec![volume]);
-        let planned: Vec<_> =
-            volumes.into_iter().map(|v| (v, self.claim_of(v), self.volume(v))).collect();
+        let volumes: Vec<&Volume> = match only {
+            Some(volume) => vec![volume],
+            None => all.collect(),
+        };
+        let mut planned = Vec::new();
+        for volume in volumes {
+            planned.push((volume, self.claim_of(volume), self.volume(volume)));
+        }
         for (volume, claim, steps) in &planned {
             let id = &volume.volume_id;
             let rivals = planned.iter().filter(|(_, other, steps)| other == claim && steps.is_ok());
@@ -83,7 +88,9 @@ impl Planner<'_> {
         }
         // Of several snapshots that have had one name, the newest had it last.
         let mut snapshots: Vec<&Snapshot> = snapshots.iter().collect();
-        snapshots.sort_by_key(|it| (&it.claim, core::cmp::Reverse(it.created_unix_ms)));
+        snapshots.sort_by_key(|snapshot| {
+            (&snapshot.claim, core::cmp::Reverse(snapshot.created_unix_ms))
+        });
         snapshots.dedup_by(|older, newer| older.claim == newer.claim);
         for snapshot in snapshots {
             match self.snapshot(snapshot) {
@@ -155,11 +162,13 @@ impl Planner<'_> {
                     && (uid.is_null() || *uid == claim["metadata"]["uid"])
             });
             let deletes = object["spec"]["persistentVolumeReclaimPolicy"] == "Delete";
+            // With `Delete`, Kubernetes deletes a volume that has had a claim once that claim is gone.
+            let is_reclaimed_without_claim = deletes && !uid.is_null();
             if bound && reserved != wanted {
                 return Err(format!("it is bound to the claim {reserved}"));
             } else if bound && !stranded {
                 return Ok(Vec::new());
-            } else if !bound && (is_terminating(object) || (deletes && !uid.is_null())) {
+            } else if !bound && (is_terminating(object) || is_reclaimed_without_claim) {
                 return Err(format!("Kubernetes is deleting its PersistentVolume {name}"));
             }
         }

@@ -55,11 +55,12 @@ impl Chooser<'_> {
         // A volume that has had several claims returns with its last.
         let mut last_names = BTreeMap::new();
         for backup in self.all.iter().filter(|backup| has_prefix(backup)) {
-            let is_chosen = |choice: &Choice<'_>| choice.backup.id() == backup.id();
-            if choices
-                .get(backup.manifest.name())
-                .is_some_and(|choice| choice.as_ref().map_or(true, is_chosen))
-            {
+            let is_chosen_or_in_doubt = match choices.get(backup.manifest.name()) {
+                Some(Ok(choice)) => choice.backup.id() == backup.id(),
+                Some(Err(_)) => true,
+                None => false,
+            };
+            if is_chosen_or_in_doubt {
                 last_names.insert(&backup.manifest.volume, backup.manifest.name());
             }
         }

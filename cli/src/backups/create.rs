@@ -1,7 +1,9 @@
 //! `holdfast backup create` and `upload`.
 
 use super::in_cluster;
-use super::repository::{RepositoryOptions, check_version, invalid, to_json, wait, warn_about};
+use super::repository::{
+    IfMissing, RepositoryOptions, check_version, invalid, to_json, wait, warn_about,
+};
 use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, parse_nonzero_size, size};
 use crate::progress::{Progress, Unit};
@@ -68,30 +70,30 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
     if volumes.is_empty() {
         return Err(invalid("volumes", "name at least one volume or claim".into()).into());
     }
-    let series = Series::of_backups(&format!(
-        "{MANUAL}{}",
-        &digest(common.repository.target()?.location().as_bytes())[..8]
-    ));
+    let target_digest = digest(common.repository.target()?.location().as_bytes());
+    let series = Series::of_backups(&format!("{MANUAL}{}", &target_digest[..8]));
     let client = wait(options.connect_for_images())?;
     check_version(&client)?;
     let volumes =
         volumes.iter().map(|name| wait(client.find_volume(name))).collect::<Result<Vec<_>, _>>()?;
     let labels = labels(options, &volumes)?;
-    let is_new =
-        common.init || !wait(client.all_snapshots(""))?.iter().any(|it| series.contains(it));
+    // A snapshot of this series shows that the target has had a repository. If it has none now, it may be
+    // a share that is not mounted, and a new one would end up on the disk below.
+    let is_new = common.init
+        || !wait(client.all_snapshots(""))?.iter().any(|snapshot| series.contains(snapshot));
     let advice = "it has had one, so check that it is mounted, or start again with --init";
-    let repository = common.repository.open_or_create(is_new.then_some(()).ok_or(advice))?;
+    let if_missing = if is_new { IfMissing::Create } else { IfMissing::Fail { advice } };
+    let repository = common.repository.open_or_create(if_missing)?;
 
-    let ids = Vec::from_iter(volumes.into_iter().map(|it| it.volume_id));
+    let ids = Vec::from_iter(volumes.into_iter().map(|volume| volume.volume_id));
     let name = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S%.6f").to_string();
     let take = async || series.take(&client, &name, &ids).await;
     let group = wait(until_taken(options.timeout.map(std::time::Duration::from_secs), take))?;
     wait(series.delete_leftovers(&client, &group))?;
-    let sources = group
-        .snapshots
-        .iter()
-        .map(|it| SnapshotSource::open(&client, &it.snapshot_id, "", &labels));
-    let sources = sources.collect::<Result<Vec<_>, _>>()?;
+    let mut sources = Vec::new();
+    for snapshot in &group.snapshots {
+        sources.push(SnapshotSource::open(&client, &snapshot.snapshot_id, "", &labels)?);
+    }
     // After a failure the snapshot stays, so that the next backup can continue from it.
     let progress = Progress::begin("verify", Unit::Bytes, "the next backup continues it");
     // An object that cannot be read must not prevent new backups.
@@ -125,14 +127,15 @@ pub fn upload(options: &TargetOptions, arguments: &UploadArguments, output: Outp
         .map(|id| SnapshotSource::open(&client, id, schedule, &labels))
         .collect::<Result<Vec<_>, _>>()?;
     let advice = "check that it is mounted; to start a new one, pass --init, or recreate the BackupTarget with the annotation holdfast.dev/new=true";
-    let repository = common.repository.open_or_create(common.init.then_some(()).ok_or(advice))?;
+    let if_missing = if common.init { IfMissing::Create } else { IfMissing::Fail { advice } };
+    let repository = common.repository.open_or_create(if_missing)?;
     report(&back_up(&repository, sources, common)?, output)
 }
 
 fn labels(options: &TargetOptions, volumes: &[Volume]) -> Result<Labels> {
     let mut labels = Labels::new();
     let Some(kubectl) = options.kubernetes()? else { return Ok(labels) };
-    for (namespace, name) in volumes.iter().filter_map(|it| it.claim.split_once('/')) {
+    for (namespace, name) in volumes.iter().filter_map(|volume| volume.claim.split_once('/')) {
         let mut claim = kubectl
             .find(&["persistentvolumeclaim", "-n", namespace, "--", name])?
             .unwrap_or_default();
@@ -149,9 +152,11 @@ fn back_up(
     mut sources: Vec<SnapshotSource>,
     options: &Common,
 ) -> Result<Vec<Created>> {
-    sources.iter_mut().for_each(|it| it.bandwidth_limit = options.bandwidth_limit);
+    for source in &mut sources {
+        source.bandwidth_limit = options.bandwidth_limit;
+    }
     let progress = Progress::begin("backup", Unit::Bytes, "the next backup continues it");
-    let sources = Vec::from_iter(sources.iter().map(|it| it as &dyn Source));
+    let sources = Vec::from_iter(sources.iter().map(|source| source as &dyn Source));
     Ok(repository.back_up(&sources, options.full, &|done, all| progress.bytes(done, all, ""))?)
 }
 
@@ -167,8 +172,8 @@ fn report(created: &[Created], output: Output) -> Result<()> {
             size(uploaded_bytes),
         ]);
         let mut fields = to_json(backup);
-        (fields["read_bytes"], fields["uploaded_bytes"]) =
-            (json!(read_bytes), json!(uploaded_bytes));
+        fields["read_bytes"] = json!(read_bytes);
+        fields["uploaded_bytes"] = json!(uploaded_bytes);
         all.push(fields);
     }
     output.show(&json!(all), || table)?;
@@ -182,7 +187,7 @@ fn report(created: &[Created], output: Output) -> Result<()> {
         }
     }
     let Some(Created { backup, missed_segments, .. }) =
-        created.iter().find(|it| it.missed_segments > 0)
+        created.iter().find(|new| new.missed_segments > 0)
     else {
         return Ok(());
     };

@@ -27,7 +27,9 @@ pub fn list(options: &TargetOptions, arguments: &ListArguments, output: Output) 
         return in_cluster::list(&target, arguments.name.as_deref(), output);
     }
     let mut backups = arguments.repository.open()?.list()?;
-    backups.retain(|it| arguments.name.iter().all(|name| is_called(it, name)));
+    if let Some(name) = &arguments.name {
+        backups.retain(|backup| is_called(backup, name));
+    }
     warn_about(&backups);
     show(&backups, output)
 }
@@ -83,9 +85,9 @@ pub fn check(arguments: &CheckArguments, output: Output) -> Result<()> {
     let progress = Progress::begin("check", Unit::Bytes, "run the command again");
     let check = |depth| repository.check(depth, &|done, all| progress.bytes(done, all, ""));
     if arguments.repair {
-        check(Depth::Repair)?
-            .iter()
-            .for_each(|it| progress.above(|| eprintln!("{} was damaged or missing.", it.object)));
+        for problem in check(Depth::Repair)? {
+            progress.above(|| eprintln!("{} was damaged or missing.", problem.object));
+        }
     }
     let problems =
         check(if arguments.quick || arguments.repair { Depth::Quick } else { Depth::Full })?;
@@ -105,12 +107,12 @@ pub fn check(arguments: &CheckArguments, output: Output) -> Result<()> {
                 object.strip_prefix("snapshots/").map_or("-", |id| &id[..16]).into(),
             ]);
         }
-        for it in backups {
+        for backup in backups {
             table.row([
                 object.clone(),
-                it.id(),
-                it.manifest.name().into(),
-                rfc3339(it.manifest.unix_ms),
+                backup.id(),
+                backup.manifest.name().into(),
+                rfc3339(backup.manifest.unix_ms),
             ]);
         }
     }
@@ -176,11 +178,15 @@ pub fn prune(arguments: &PruneArguments, output: Output) -> Result<()> {
     let repository = arguments.repository.open()?;
     let retention = Retention { count: arguments.keep_last, within: arguments.keep_within };
     let mut backups = repository.list()?;
-    backups.retain(|it| it.manifest.schedule == arguments.schedule.as_deref().unwrap_or_default());
+    // Each schedule has its own retention. Manual backups have an empty schedule.
+    let schedule = arguments.schedule.as_deref().unwrap_or_default();
+    backups.retain(|backup| backup.manifest.schedule == schedule);
     warn_about(&backups);
     let mut expired = backup::expired(&backups, retention);
     if !expired.is_empty() {
-        expired = backup::expired(&backup::of_clusters(&backups, &arguments.cluster)?, retention);
+        // The rule must not delete another cluster's backups, so the user has to choose among several.
+        let of_chosen_clusters = backup::of_clusters(&backups, &arguments.cluster)?;
+        expired = backup::expired(&of_chosen_clusters, retention);
     }
     remove(&repository, &expired, arguments.confirmation, output)
 }
@@ -194,9 +200,9 @@ fn remove(
     if output.json || !backups.is_empty() {
         show(backups, output)?;
     }
-    if (Confirmation { yes: confirmation.yes || backups.is_empty(), ..confirmation })
-        .ask("Delete these backups permanently?")?
-    {
+    // If no backup is deleted, only unused space is freed, which needs no confirmation.
+    let confirmation = Confirmation { yes: confirmation.yes || backups.is_empty(), ..confirmation };
+    if confirmation.ask("Delete these backups permanently?")? {
         repository.delete(backups)?;
         let pruned = repository
             .prune()

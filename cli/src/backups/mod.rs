@@ -57,17 +57,17 @@ pub enum BackupCommand {
 
 pub async fn run(options: TargetOptions, command: BackupCommand, output: Output) -> Result<()> {
     let run = move || match command {
-        BackupCommand::Create(it) => create::create(&options, &it, output),
-        BackupCommand::Upload(it) => create::upload(&options, &it, output),
-        BackupCommand::Restore(it) => restore::restore(&options, &it, output),
-        BackupCommand::Download(it) => download::download(&options, &it, output),
+        BackupCommand::Create(arguments) => create::create(&options, &arguments, output),
+        BackupCommand::Upload(arguments) => create::upload(&options, &arguments, output),
+        BackupCommand::Restore(arguments) => restore::restore(&options, &arguments, output),
+        BackupCommand::Download(arguments) => download::download(&options, &arguments, output),
         BackupCommand::Serve(arguments) => serve::serve(&arguments),
         BackupCommand::Probe(arguments) => probe::probe(&arguments, output),
-        BackupCommand::List(it) => maintain::list(&options, &it, output),
+        BackupCommand::List(arguments) => maintain::list(&options, &arguments, output),
         BackupCommand::Verify(arguments) => maintain::verify(&arguments, output),
-        BackupCommand::Check(it) => maintain::check(&it, output),
-        BackupCommand::Delete(it) => maintain::delete(&it, output),
-        BackupCommand::Prune(it) => maintain::prune(&it, output),
+        BackupCommand::Check(arguments) => maintain::check(&arguments, output),
+        BackupCommand::Delete(arguments) => maintain::delete(&arguments, output),
+        BackupCommand::Prune(arguments) => maintain::prune(&arguments, output),
     };
     tokio::task::spawn_blocking(run).await?
 }

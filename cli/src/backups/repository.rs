@@ -31,6 +31,13 @@ pub struct RepositoryOptions {
     ca_file: Option<PathBuf>,
 }
 
+/// What to do if a target has no repository.
+#[derive(Clone, Copy)]
+pub enum IfMissing {
+    Create,
+    Fail { advice: &'static str },
+}
+
 impl RepositoryOptions {
     /// The BackupTarget that these options mean, unless they reach a target directly.
     pub fn in_cluster(&self, options: &TargetOptions) -> Result<Option<ClusterTarget>> {
@@ -60,8 +67,8 @@ impl RepositoryOptions {
     }
 
     fn settings(&self) -> Result<BTreeMap<String, String>> {
-        let from_file = |it: fs::DirEntry| {
-            Some((it.file_name().into_string().ok()?, fs::read_to_string(it.path()).ok()?))
+        let from_file = |entry: fs::DirEntry| {
+            Some((entry.file_name().into_string().ok()?, fs::read_to_string(entry.path()).ok()?))
         };
         let from_line = |line: &str| {
             let (name, value) = line.trim_start_matches("export ").split_once('=')?;
@@ -79,7 +86,7 @@ impl RepositoryOptions {
     }
 
     pub fn open(&self) -> Result<Repository> {
-        self.open_or_create(Err("check its name, and that it is mounted"))
+        self.open_or_create(IfMissing::Fail { advice: "check its name, and that it is mounted" })
     }
 
     /// The key, without the white space that restic removes from a password file.
@@ -94,17 +101,17 @@ impl RepositoryOptions {
         Ok(key.to_owned())
     }
 
-    /// `create` is the advice to give if a missing repository must not be created.
-    pub fn open_or_create(&self, create: Result<(), &str>) -> Result<Repository> {
+    pub fn open_or_create(&self, if_missing: IfMissing) -> Result<Repository> {
         let key = &self.key()?;
         let target = self.target()?;
         if let Some(repository) = Repository::open(&target, key)? {
             return Ok(repository);
         }
         let location = target.location();
-        create.map_err(|advice| {
-            invalid("target", format!("{location} has no repository; {advice}"))
-        })?;
+        if let IfMissing::Fail { advice } = if_missing {
+            let reason = format!("{location} has no repository; {advice}");
+            return Err(invalid("target", reason).into());
+        }
         let repository = Repository::create(&target, key)?;
         eprintln!("Created a repository at {location}. It cannot be restored without the key.");
         Ok(repository)
@@ -145,7 +152,9 @@ pub fn to_json(backup: &Backup) -> Value {
     fields["damaged"] = json!(backup.damaged);
     fields["verified_unix_ms"] = json!(backup.verified_unix_ms);
     fields["encrypted"] = json!(backup.manifest.wrapped_key.is_some());
-    fields.as_object_mut().and_then(|all| all.remove("wrapped_key"));
+    if let Some(object) = fields.as_object_mut() {
+        object.remove("wrapped_key");
+    }
     fields
 }
 

@@ -84,7 +84,7 @@ impl RestoreArguments {
         Confirmation { dry_run: self.dry_run, yes: self.yes }
     }
 
-    /// The same for a BackupTarget.
+    /// The request with which the cluster restores from a BackupTarget.
     fn request(&self) -> Result<Request<'_>> {
         in_cluster::refuse_direct_options(&[
             ("--before", self.choice.before.is_some()),
@@ -108,14 +108,17 @@ impl RestoreArguments {
 
     /// Describes the volume to create.
     fn adjust(&self, mut manifest: Manifest) -> Manifest {
-        if let Some(name) =
-            self.name.clone().or_else(|| Some(self.claim.as_ref()?.replace('/', ".")))
-        {
-            (manifest.volume, manifest.claim) = (name, self.claim.clone().unwrap_or_default());
-            manifest.persistent_volume.get_mut("name").map(Value::take);
+        let name_from_claim = self.claim.as_ref().map(|claim| claim.replace('/', "."));
+        if let Some(name) = self.name.clone().or(name_from_claim) {
+            manifest.volume = name;
+            manifest.claim = self.claim.clone().unwrap_or_default();
+            if let Some(recorded_name) = manifest.persistent_volume.get_mut("name") {
+                *recorded_name = Value::Null;
+            }
             manifest.labels.clear();
             // The original may still be in its group.
-            (manifest.parameters.group, manifest.parameters.group_exclusive) = Default::default();
+            manifest.parameters.group.clear();
+            manifest.parameters.group_exclusive = false;
         }
         manifest.parameters.repl = self.repl.unwrap_or(manifest.parameters.repl);
         manifest
@@ -320,17 +323,21 @@ impl Restore<'_> {
         };
         // A user who names a volume expects its data to be replaced, unless only its claim is missing.
         let is_repeated = self.arguments.backups.len() != 1 || self.lacks_claim(&wanted)?;
-        let is_restored = |it: &Volume| {
-            let from = |backup: &Backup| {
-                backup.has_id(&it.restored_from) && backup.manifest.name() == chosen.manifest.name()
+        let is_restored = |volume: &Volume| {
+            let is_source = |backup: &Backup| {
+                backup.has_id(&volume.restored_from)
+                    && backup.manifest.name() == chosen.manifest.name()
             };
-            it.claim == wanted.claim && (from(chosen) || (!is_exact && self.all.iter().any(from)))
+            // An earlier run may have restored another backup. That counts unless the request is exact.
+            let has_wanted_data =
+                is_source(chosen) || (!is_exact && self.all.iter().any(is_source));
+            volume.claim == wanted.claim && has_wanted_data
         };
-        let volume = match cluster
+        let existing = cluster
             .volumes
             .into_iter()
-            .find(|it| it.state() != VolumeState::Deleting && is_taken(it))
-        {
+            .find(|volume| volume.state() != VolumeState::Deleting && is_taken(volume));
+        let volume = match existing {
             None => self.create(&wanted, &cluster.nodes)?,
             // Nothing of a backup is in it, but parts of an image may be.
             Some(found) if found.importing && found.restored_from.is_empty() => {
@@ -379,7 +386,9 @@ impl Restore<'_> {
         let client = &self.client;
         let mut parameters = wanted.parameters.clone();
         if !parameters.allowed.is_empty()
-            && !nodes.iter().any(|node| parameters.allowed.iter().any(|it| it.contains(node)))
+            && !nodes
+                .iter()
+                .any(|node| parameters.allowed.iter().any(|segment| segment.contains(node)))
         {
             self.progress.above(|| {
                 eprintln!(
@@ -389,28 +398,27 @@ impl Restore<'_> {
             });
             parameters.allowed.clear();
         }
-        let volume = wait(
-            client.create_volume(CreateVolumeRequest {
-                name: wanted.volume.clone(),
-                claim: wanted.claim.clone(),
-                size_bytes: wanted.size_bytes,
-                requested_bytes: wanted.requested_bytes,
-                fs_type: wanted.filesystem.clone(),
-                encrypted: wanted.wrapped_key.is_some(),
-                source: Some(Source::SourceBackupBytes(wanted.data_bytes)),
-                preferred_nodes: nodes
-                    .iter()
-                    .filter(|_| parameters.placement == "local")
-                    .map(|it| it.node)
-                    .collect(),
-                repl: parameters.repl,
-                priority_io: parameters.priority_io,
-                placement: parameters.placement,
-                allowed: parameters.allowed,
-                group: parameters.group,
-                group_exclusive: parameters.group_exclusive,
-            }),
-        )?;
+        let mut preferred_nodes = Vec::new();
+        if parameters.placement == "local" {
+            preferred_nodes.extend(nodes.iter().map(|node| node.node));
+        }
+        let request = CreateVolumeRequest {
+            name: wanted.volume.clone(),
+            claim: wanted.claim.clone(),
+            size_bytes: wanted.size_bytes,
+            requested_bytes: wanted.requested_bytes,
+            fs_type: wanted.filesystem.clone(),
+            encrypted: wanted.wrapped_key.is_some(),
+            source: Some(Source::SourceBackupBytes(wanted.data_bytes)),
+            preferred_nodes,
+            repl: parameters.repl,
+            priority_io: parameters.priority_io,
+            placement: parameters.placement,
+            allowed: parameters.allowed,
+            group: parameters.group,
+            group_exclusive: parameters.group_exclusive,
+        };
+        let volume = wait(client.create_volume(request))?;
         wait(client.modify_volume(ModifyVolumeRequest {
             volume_id: volume.volume_id.clone(),
             iops_limit: Some(parameters.iops_limit),
@@ -434,16 +442,15 @@ impl Restore<'_> {
     }
 
     fn lacks_claim(&self, wanted: &Manifest) -> Result<bool> {
-        let Some((kubectl, (namespace, name))) =
-            self.options.kubernetes()?.zip(wanted.claim.split_once('/'))
-        else {
-            return Ok(false);
-        };
+        let Some(kubectl) = self.options.kubernetes()? else { return Ok(false) };
+        let Some((namespace, name)) = wanted.claim.split_once('/') else { return Ok(false) };
         Ok(kubectl.find(&["persistentvolumeclaim", "-n", namespace, "--", name])?.is_none())
     }
 
     fn adopt(&self, volume: &Volume, wanted: &Manifest) -> Result<()> {
-        if let Some(kubectl) = self.options.kubernetes()?.filter(|_| !volume.claim.is_empty()) {
+        if let Some(kubectl) = self.options.kubernetes()?
+            && !volume.claim.is_empty()
+        {
             wait(adopt::adopt_restored(
                 self.options,
                 &kubectl,
@@ -467,12 +474,15 @@ pub fn to_continue<'a>(
     if begun.is_empty() || chosen.has_id(begun) {
         return Ok(chosen);
     }
-    let found = all
-        .iter()
-        .find(|it| it.has_id(begun) && it.manifest.name() == chosen.manifest.name() && !is_exact);
+    // The volume has parts of that backup, so no other may be written into it.
+    let has_begun =
+        |backup: &&Backup| backup.has_id(begun) && backup.manifest.name() == chosen.manifest.name();
+    if !is_exact && let Some(backup) = all.iter().find(has_begun) {
+        return Ok(backup);
+    }
     let reason = format!(
         "the restore of {} began with {begun}, which is gone or not the requested one; delete the volume or claim, and start again",
         volume.name
     );
-    Ok(found.ok_or_else(|| invalid("backup", reason))?)
+    Err(invalid("backup", reason).into())
 }

@@ -121,8 +121,12 @@ impl TargetOptions {
         if let Some(file) = &self.credentials {
             command.arg("--credentials").arg(file);
         }
-        command.args(self.on.iter().map(|node| format!("--on={node}")));
-        command.args(self.timeout.map(|seconds| format!("--timeout={seconds}")));
+        if let Some(node) = &self.on {
+            command.arg(format!("--on={node}"));
+        }
+        if let Some(seconds) = self.timeout {
+            command.arg(format!("--timeout={seconds}"));
+        }
     }
 
     /// Connects to the cluster. It need not have a leader.

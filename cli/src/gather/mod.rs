@@ -65,7 +65,8 @@ pub struct Gathered {
 pub enum Source {
     /// This process queries the replicators. The observer is kept to measure speeds between calls.
     Direct(Target, Option<Box<Observer>>),
-    /// Likewise, and Kubernetes too. It connects only when it gathers, because a failure is a diagnosis.
+    /// This process queries the replicators and Kubernetes. It connects only when it gathers, because a
+    /// failure is a diagnosis.
     Kubectl(Kubectl, TargetOptions, Option<Box<Observer>>),
     /// A support archive holds the results of an earlier query.
     Archive(PathBuf),
@@ -98,7 +99,9 @@ impl Source {
                 Observation { leader_error: Some(format!("{error:#}")), ..Observation::default() };
             Ok(Gathered { seen, ..Gathered::default() })
         })?;
-        if let (Self::Kubectl(kubectl, ..), Depth::Summary | Depth::Everything) = (&*self, depth) {
+        if let Self::Kubectl(kubectl, ..) = &*self
+            && matches!(depth, Depth::Summary | Depth::Everything)
+        {
             match stuck_pods(kubectl, &gathered.seen).await {
                 Ok(found) => gathered.seen.stuck_pods = found,
                 Err(error) => gathered.missing.push(format!("Holdfast's pods: {error:#}")),
@@ -129,12 +132,11 @@ impl Source {
             Self::Kubectl(kubectl, ..) => objects::gather(kubectl, namespace).await?,
             Self::Archive(file) => archive::read(file, KUBERNETES)?,
         };
-        kubernetes.objects.retain(|object| {
-            object["metadata"]["namespace"]
-                .as_str()
-                .zip(namespace)
-                .is_none_or(|(actual, requested)| actual == requested)
-        });
+        if let Some(requested) = namespace {
+            kubernetes.objects.retain(|object| {
+                object["metadata"]["namespace"].as_str().is_none_or(|actual| actual == requested)
+            });
+        }
         Ok(kubernetes)
     }
 }
@@ -151,10 +153,10 @@ async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String
         return Ok(Vec::new());
     }
     let kubernetes = objects::gather(kubectl, Some(&namespace)).await?;
-    Ok(match startup::refusal(&kubernetes.objects, "holdfast-node").filter(|_| !created) {
-        Some(refusal) => vec![(String::new(), refusal)],
-        None => startup::explain(&pods, &kubernetes),
-    })
+    if !created && let Some(refusal) = startup::refusal(&kubernetes.objects, "holdfast-node") {
+        return Ok(vec![(String::new(), refusal)]);
+    }
+    Ok(startup::explain(&pods, &kubernetes))
 }
 
 /// Gathers with the user's certificate. If the CA does not answer, or no node accepts the certificate, a
@@ -222,12 +224,14 @@ async fn with_unbound_volumes(
         Depth::Summary if counts_differ => gather(Depth::Volumes).await?.seen.cluster.volumes,
         _ => seen.cluster.volumes.clone(),
     };
-    volumes.retain(|it| is_live(it) && !it.binding.is_empty() && !known.contains(&*it.volume_id));
+    volumes.retain(|volume| {
+        is_live(volume) && !volume.binding.is_empty() && !known.contains(&*volume.volume_id)
+    });
     if !volumes.is_empty() {
         // A volume that was created or deleted meanwhile is in one of the two lists.
         let after = list().await?;
         let known: BTreeSet<&str> = usable(&after, &seen.cluster).collect();
-        volumes.retain(|it| !known.contains(&*it.volume_id));
+        volumes.retain(|volume| !known.contains(&*volume.volume_id));
     }
     seen.unbound = volumes;
     Ok(gathered)

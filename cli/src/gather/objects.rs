@@ -16,8 +16,10 @@ use std::time::Duration;
 
 /// The most logs fetched concurrently.
 const MAX_CONCURRENT_LOGS: usize = 8;
-/// Line count and timeout for the log of a container that is not ready. Its node may be hung.
-const LOG_TAIL: (u32, Duration) = (5, Duration::from_secs(5));
+/// The lines that are fetched of the log of a container that is not ready.
+const LOG_TAIL_LINES: u32 = 5;
+/// The timeout for those lines is short, because the container's node may be hung.
+const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The paths of the fields to keep, separated by spaces. A path through an array applies to each
 /// item.
@@ -108,7 +110,8 @@ pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubern
     let objects = objects.iter().chain(&schedules).map(reduce).collect();
     let mut unready = containers(&own_pods::list(kubectl).await?);
     unready.retain(|container| !container.ready && !container.previous);
-    let tails = logs(kubectl, unready, LOG_TAIL).filter_map(async |(container, log)| {
+    let fetched = logs(kubectl, unready, LOG_TAIL_LINES, LOG_TAIL_TIMEOUT);
+    let tails = fetched.filter_map(async |(container, log)| {
         Some(LogTail { log: log.ok()?, container: container.path(), node: container.node })
     });
     Ok(Kubernetes { objects, log_tails: tails.collect().await })
@@ -169,7 +172,9 @@ pub fn containers(objects: &[Value]) -> Vec<Container> {
                 previous,
             };
             found.push(run(false));
-            found.extend((status["restartCount"] != 0).then(|| run(true)));
+            if status["restartCount"] != 0 {
+                found.push(run(true));
+            }
         }
     }
     found
@@ -179,7 +184,8 @@ pub fn containers(objects: &[Value]) -> Vec<Container> {
 pub fn logs(
     kubectl: &Kubectl,
     containers: Vec<Container>,
-    (lines, timeout): (u32, Duration),
+    lines: u32,
+    timeout: Duration,
 ) -> impl stream::Stream<Item = (Container, Result<String>)> {
     let fetch = move |container: Container| async move {
         let Container { namespace, pod, name, previous, .. } = &container;

@@ -45,8 +45,9 @@ pub async fn run(client: &Client, arguments: ExportArguments, output: Output) ->
     let passphrases = arguments.keys.read()?;
     let request = ExportRequest { source: Some(source), passphrases, skip_unreadable, dry_run };
     let mut stream = client.export_image(&request).await?;
-    let mut next =
-        async || stream.message().await?.and_then(|it| it.part).context("the image ended early");
+    let mut next = async || {
+        stream.message().await?.and_then(|response| response.part).context("the image ended early")
+    };
     let Part::SizeBytes(total) = next().await? else { bail!("the image has no size") };
     let what = format!("{name} ({}) to {}", size(total), path.display());
     let mut result =

@@ -84,7 +84,9 @@ pub async fn run(client: &Client, arguments: ImportArguments, output: Output) ->
     // Ends only if the image cannot be read. If sending fails, the response has the reason.
     let send = async {
         let mut data_bytes = 0;
-        while let Some((offset, data)) = next.take().filter(|_| !parts.is_closed()) {
+        while let Some((offset, data)) = next.take()
+            && !parts.is_closed()
+        {
             for chunk in chunks(offset, &data) {
                 data_bytes += chunk.data.len() as u64;
                 let _ = parts.send(Part::Chunk(chunk)).await;

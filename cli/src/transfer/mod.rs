@@ -30,8 +30,12 @@ pub async fn run(options: &TargetOptions, command: TransferCommand, output: Outp
     client.list_volumes(1, "").await?;
     let client = client.for_images();
     let (done, what) = match command {
-        TransferCommand::Export(it) => (export::run(&client, it, output).await, "export"),
-        TransferCommand::Import(it) => (import::run(&client, it, output).await, "import"),
+        TransferCommand::Export(arguments) => {
+            (export::run(&client, arguments, output).await, "export")
+        }
+        TransferCommand::Import(arguments) => {
+            (import::run(&client, arguments, output).await, "import")
+        }
     };
     done.map_err(|error| match error.downcast_ref::<Status>() {
         Some(status) => {

@@ -63,7 +63,8 @@ impl ImageReader {
         while self.seekable
             && let Some((offset, data)) = self.read()?
         {
-            bytes += (data.chunks(EXTENT).filter(|it| !is_zeros(it)).count() * EXTENT) as u64;
+            let used_extents = data.chunks(EXTENT).filter(|extent| !is_zeros(extent)).count();
+            bytes += (used_extents * EXTENT) as u64;
             progress(offset);
         }
         self.reached = 0;

@@ -99,7 +99,9 @@ pub fn uninstall(
     cluster.check()?;
     step(1, "waiting for volumes to be released");
     if arguments.wipe {
-        SNAPSHOT_KINDS.into_iter().try_for_each(|kinds| cluster.delete_snapshots(kinds))?;
+        for (snapshots, contents) in SNAPSHOT_KINDS {
+            cluster.delete_snapshots(snapshots, contents)?;
+        }
         cluster.delete_claims()?;
     }
     cluster.detached(&installation)?;
@@ -245,7 +247,7 @@ impl Cluster<'_> {
         Ok(inventory::contents(&self.kubectl.list(&[kind])?))
     }
 
-    fn delete_snapshots(&self, (snapshots, contents): (&str, &str)) -> Result<()> {
+    fn delete_snapshots(&self, snapshots: &str, contents: &str) -> Result<()> {
         for Content { name, snapshot: (namespace, snapshot) } in self.contents(contents)? {
             self.print_line(&format!("deleting snapshot {namespace}/{snapshot}"))?;
             self.delete_in(&namespace, &[snapshots, &snapshot, "--wait=false"])?;
@@ -378,7 +380,8 @@ impl Cluster<'_> {
             let ready = number("numberReady");
             let skipped = if self.skip_unready { unready } else { 0 };
             if observed
-                && let (Some(expected), Some(ready)) = (expected, ready)
+                && let Some(expected) = expected
+                && let Some(ready) = ready
                 && ready + skipped >= expected
             {
                 break;
@@ -411,8 +414,8 @@ impl Cluster<'_> {
     fn unmark_nodes(&self) -> Result<()> {
         for marks in inventory::marked(&self.kubectl.list(&["nodes"])?) {
             let without = |keys: &[String]| keys.iter().map(|key| format!("{key}-")).collect();
-            let (labels, taints): (Vec<_>, Vec<_>) =
-                (without(&marks.labels), without(&marks.taints));
+            let labels: Vec<_> = without(&marks.labels);
+            let taints: Vec<_> = without(&marks.taints);
             for (verb, kind, keys) in [("label", "node", labels), ("taint", "nodes", taints)] {
                 if !keys.is_empty() {
                     let keys = keys.iter().map(String::as_str).collect::<Vec<_>>();
@@ -434,7 +437,7 @@ impl Cluster<'_> {
         let ours = namespace
             .is_some_and(|ns| ns["metadata"]["labels"]["app.kubernetes.io/name"] == "holdfast");
         // Backups may be on a claim there, and their key in a Secret. Only Jobs own Secrets.
-        let is_users = |it: &Value| it["metadata"]["ownerReferences"].is_null();
+        let is_users = |object: &Value| object["metadata"]["ownerReferences"].is_null();
         let foreign = [
             "persistentvolumeclaims,secrets",
             "-n",

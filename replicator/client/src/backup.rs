@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The cluster version that backups and restores need.
 pub const CLUSTER_VERSION: u32 = 2;
-/// The error message for an older one.
+/// The error message for a cluster whose version is below [`CLUSTER_VERSION`].
 pub const NOT_FINALIZED: &str =
     "backups need cluster version 2: upgrade all nodes, and run `holdfast cluster finalize`";
 /// Group snapshots whose names start with this are deleted with any of their volumes.
@@ -29,9 +29,9 @@ pub const RESTORE_ANNOTATION: &str = "holdfast.dev/restore-for";
 pub const HOST_VARIABLE: &str = "HOLDFAST_MOVER_NODE";
 /// The exit status of a data mover whose settings are wrong, so that a retry is pointless.
 pub const EXIT_INVALID: u8 = 2;
-/// That of a data mover whose backup is complete, but has shown that earlier ones may be wrong.
+/// The exit status of a data mover whose backup is complete, but has shown that earlier ones may be wrong.
 pub const EXIT_MISSED_CHANGES: u8 = 3;
-/// That of a data mover that has read the target, and found no backup of its claim.
+/// The exit status of a data mover that has read the target, and found no backup of its claim.
 pub const EXIT_NO_BACKUP: u8 = 4;
 
 /// The key that sorts the snapshots of one volume, oldest first. The time decides only among those from

@@ -17,10 +17,11 @@ pub async fn try_finish(
     members: Vec<(NodeId, String)>,
     complete: bool,
 ) -> bool {
-    let identity = credentials.current().filter(|_| credentials.is_rotating_ca());
-    let Some(Ok(identity)) = identity.map(|identity| identity.without_previous_ca()) else {
+    let Some(identity) = credentials.current() else { return false };
+    if !credentials.is_rotating_ca() {
         return false;
-    };
+    }
+    let Ok(identity) = identity.without_previous_ca() else { return false };
     let strict = Credentials::fixed(identity.clone());
     let mut calls = JoinSet::new();
     for (node, address) in members {
@@ -32,7 +33,8 @@ pub async fn try_finish(
             answer.is_ok_and(|answer| answer.node == node.0)
         });
     }
-    if calls.join_all().await.contains(&false) || !complete {
+    let responded = calls.join_all().await;
+    if responded.contains(&false) || !complete {
         return false;
     }
     if let Err(error) = credentials.finish_ca_rotation(identity.ca()).await {

@@ -21,7 +21,7 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 pub const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a ping may stay unanswered.
 pub const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The same where a ping queues behind the data of an image.
+/// How long a ping may stay unanswered if it queues behind the data of an image.
 pub(crate) const BULK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Where a replicator listens.

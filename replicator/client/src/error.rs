@@ -102,7 +102,8 @@ pub(crate) fn is_broken(status: &Status) -> bool {
 /// Adds the likely cause to the error of a plain TCP connection that was accepted and then broke,
 /// which is how a port with TLS responds.
 pub(crate) fn suggest_credentials(status: Status) -> Status {
-    let mut causes = std::iter::successors(std::error::Error::source(&status), |it| it.source());
+    let mut causes =
+        std::iter::successors(std::error::Error::source(&status), |cause| cause.source());
     if !is_broken(&status) || causes.any(|cause| cause.is::<tonic::ConnectError>()) {
         return status;
     }

@@ -23,7 +23,8 @@ pub fn chunks(mut offset: u64, mut data: &[u8]) -> Vec<ImageChunk> {
                 lost_offsets: Vec::new(),
             });
         }
-        (offset, data) = (offset + bytes.len() as u64, rest);
+        offset += bytes.len() as u64;
+        data = rest;
     }
     chunks
 }
@@ -84,7 +85,8 @@ mod tests {
     fn zeros_are_left_out_and_bad_chunks_are_refused() {
         let data = [0, 1, 2, 0, 3].map(|byte| [byte; BLOCK as usize]).concat();
         let found = chunks(BLOCK, &data);
-        let places: Vec<_> = found.iter().map(|it| (it.offset / BLOCK, it.data.len())).collect();
+        let places: Vec<_> =
+            found.iter().map(|chunk| (chunk.offset / BLOCK, chunk.data.len())).collect();
         assert_eq!(places, [(2, 8192), (5, 4096)]);
 
         assert!(Verifier::new(5 * BLOCK).chunk(&found[1]).is_err(), "beyond the end");

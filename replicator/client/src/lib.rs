@@ -444,9 +444,12 @@ impl Client {
 /// explains what it is waiting for. The next attempt may only get a redirect, which must not hide
 /// that explanation.
 fn more_informative(earlier: Option<Box<Status>>, latest: Status) -> Box<Status> {
-    let points = matches!(classify(&latest), Verdict::Redirect(_));
+    let is_redirect = matches!(classify(&latest), Verdict::Redirect(_));
     let explains = |status: &Status| status.code() == Code::Unavailable && !is_broken(status);
-    earlier.filter(|earlier| points && explains(earlier)).unwrap_or_else(|| Box::new(latest))
+    match earlier {
+        Some(earlier) if is_redirect && explains(&earlier) => earlier,
+        _ => Box::new(latest),
+    }
 }
 
 /// What an error response means for the next attempt.

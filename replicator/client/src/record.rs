@@ -77,8 +77,11 @@ impl Failover {
 pub fn learn(failovers: &mut Vec<Failover>, event: &Event) -> bool {
     let step =
         STEPS.into_iter().find(|step| event.kind() == EventKind::Failover && event.step() == *step);
-    let (Some(step), Ok(at)) = (step, event.message.parse()) else { return false };
-    let same = |f: &Failover| f.volume_id == event.volume_id && f.epoch == event.epoch;
+    let Some(step) = step else { return false };
+    let Ok(at) = event.message.parse() else { return false };
+    let same = |failover: &Failover| {
+        failover.volume_id == event.volume_id && failover.epoch == event.epoch
+    };
     let index = failovers.iter().position(same).unwrap_or_else(|| {
         let volume_id = event.volume_id.clone();
         failovers.push(Failover { volume_id, epoch: event.epoch, steps: BTreeMap::new() });

@@ -72,9 +72,10 @@ pub fn list(target: &ClusterTarget, claim: Option<&str>, output: Output) -> Resu
         }
         for backup in backups.iter().rev() {
             let remark = if backup["misdated"] == true { " (wrong clock)" } else { "" };
-            let verified = match backup["verifiedTime"].as_str() {
-                _ if backup["damaged"] == true => "DAMAGED",
-                time => time.unwrap_or("never"),
+            let verified = if backup["damaged"] == true {
+                "DAMAGED"
+            } else {
+                backup["verifiedTime"].as_str().unwrap_or("never")
             };
             table.row([
                 text(backup, "/id").into(),
@@ -92,7 +93,7 @@ pub fn list(target: &ClusterTarget, claim: Option<&str>, output: Output) -> Resu
     output.show(&json!(all), || table)
 }
 
-/// With the field names that a direct listing has.
+/// A backup as JSON, with the field names that a direct listing has.
 fn to_json(name: &str, backup: &Value) -> Value {
     let unix_ms = |field| {
         text(backup, field).parse().map_or(0, |time: jiff::Timestamp| time.as_millisecond())

@@ -87,7 +87,9 @@ impl Retention {
                 age = Duration::from_millis(newest.saturating_sub(item.unix_ms));
             }
             let mut least_age = age;
-            if let Some(newest) = newest_unix_ms.filter(|_| !item.is_in_future) {
+            if let Some(newest) = newest_unix_ms
+                && !item.is_in_future
+            {
                 least_age = age.min(Duration::from_millis(newest.saturating_sub(item.unix_ms)));
             }
             let is_recent = self.within.is_some_and(|within| least_age <= within);

@@ -36,13 +36,13 @@ pub mod control {
         /// The node's disks as its own `report` has them, if there is one, with the leader's counts.
         #[must_use]
         pub fn pools_with(&self, report: Option<&GetNodeResponse>) -> Vec<Pool> {
-            let complete = |own: &Pool| match self.pools.iter().find(|it| it.pool_id == own.pool_id)
-            {
-                Some(&Pool { mode, provisioned_bytes, replica_count, .. }) => {
-                    Pool { mode, provisioned_bytes, replica_count, ..own.clone() }
-                }
-                None => own.clone(),
-            };
+            let complete =
+                |own: &Pool| match self.pools.iter().find(|pool| pool.pool_id == own.pool_id) {
+                    Some(&Pool { mode, provisioned_bytes, replica_count, .. }) => {
+                        Pool { mode, provisioned_bytes, replica_count, ..own.clone() }
+                    }
+                    None => own.clone(),
+                };
             report.map_or(&self.pools, |report| &report.pools).iter().map(complete).collect()
         }
 

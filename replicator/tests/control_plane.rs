@@ -136,7 +136,9 @@ async fn volume_fails_over_when_its_node_dies() {
     let killed = Instant::now();
     until("node 1 is down", async || {
         let nodes = client.get_cluster().await.ok()?.nodes;
-        nodes.into_iter().find(|it| it.node == 1 && it.state() == client::api::NodeState::Down)
+        nodes
+            .into_iter()
+            .find(|member| member.node == 1 && member.state() == client::api::NodeState::Down)
     })
     .await;
     let down = killed.elapsed();

@@ -46,7 +46,8 @@ async fn volumes(cluster: &Cluster) -> (Vec<String>, Vec<nbd::Client>) {
 /// Restores the snapshots of the attached volumes, and returns the number in each, sorted.
 async fn numbers(client: &Client, ids: &[String], snapshots: &[Snapshot]) -> Vec<u64> {
     let read = async |index: usize| {
-        let snapshot = &snapshots.iter().find(|it| it.volume_id == ids[index]).unwrap().snapshot_id;
+        let snapshot =
+            &snapshots.iter().find(|member| member.volume_id == ids[index]).unwrap().snapshot_id;
         let id =
             create(client, snapshot, index, Some(Source::SourceSnapshotId(snapshot.clone()))).await;
         let block = attach(client, &id, index).await.read(0, 4096).await.unwrap();
@@ -107,10 +108,10 @@ async fn print_pauses(cluster: &Cluster) {
     let mut ms = Vec::<f64>::new();
     for node in 1..=3 {
         let events = cluster.client(node).last_events(1000, "").await.unwrap();
-        let pauses = events.iter().filter(|it| it.kind() == EventKind::SnapshotPause);
-        ms.extend(
-            pauses.filter_map(|it| it.message.split(' ').find_map(|word| word.parse::<f64>().ok())),
-        );
+        let pauses = events.iter().filter(|event| event.kind() == EventKind::SnapshotPause);
+        ms.extend(pauses.filter_map(|event| {
+            event.message.split(' ').find_map(|word| word.parse::<f64>().ok())
+        }));
     }
     ms.sort_by(f64::total_cmp);
     println!(
@@ -130,7 +131,7 @@ async fn nothing_is_left(cluster: &Cluster, nodes: impl Iterator<Item = usize>) 
             pools
                 .iter()
                 .flat_map(|pool| &pool.replicas)
-                .all(|it| it.snapshots.is_empty())
+                .all(|replica| replica.snapshots.is_empty())
                 .then_some(())
         })
         .await;
@@ -157,7 +158,7 @@ async fn group_is_created_and_deleted_whole_or_not_at_all() {
         );
     }
     let events = client.last_events(1000, "").await.unwrap();
-    assert!(events.iter().all(|it| it.kind() != EventKind::SnapshotBegun));
+    assert!(events.iter().all(|event| event.kind() != EventKind::SnapshotBegun));
 
     let group = client.create_group_snapshot("g", &ids).await.unwrap();
     let reversed = Vec::from_iter(ids.iter().rev().cloned());

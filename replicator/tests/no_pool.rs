@@ -33,7 +33,8 @@ async fn with_a_witness_either_storage_node_may_fail() {
     }
 
     let mut alone = cluster.node(3).settings.clone();
-    (alone.peers, alone.data_dir) = (None, alone.data_dir.map(|path| path.join("new")));
+    alone.peers = None;
+    alone.data_dir = alone.data_dir.map(|path| path.join("new"));
     let (_stop, stopped) = tokio::sync::watch::channel(false);
     let refused = serve(alone.check().unwrap(), stopped).await.unwrap_err();
     assert!(refused.to_string().contains("cannot start a cluster"), "{refused}");
@@ -51,7 +52,7 @@ async fn pool_that_is_taken_out_of_the_configuration_is_drained_and_released() {
     cluster.node(1).start();
     let client = cluster.client(1);
     let seen = until("the pool is gone", async || {
-        client.get_cluster().await.ok().filter(|it| it.nodes[0].pools.is_empty())
+        client.get_cluster().await.ok().filter(|view| view.nodes[0].pools.is_empty())
     })
     .await;
     assert!(!seen.volumes[0].degraded);

@@ -94,7 +94,8 @@ pub async fn refresh(path: &Path) -> Result<(), Error> {
 
 /// Waits until the file that `credentials` follow is enrolled, then renews it forever.
 pub async fn renew_forever(credentials: Credentials) {
-    let (Some(path), Some(own)) = (credentials.path(), credentials.current()) else { return };
+    let Some(path) = credentials.path() else { return };
+    let Some(own) = credentials.current() else { return };
     let enrolment = Enrolment::of(path);
     while let Err(Error::Read { .. }) = enrolment.read().await {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -173,10 +173,14 @@ impl TlsIdentity {
     /// [`Error::Use`].
     pub fn with_previous_ca(&self, before: &Self) -> Result<Self, Error> {
         let CertificateSet { current, previous } = &*before.own_certificates;
-        let same = (before.cluster, before.subject) == (self.cluster, self.subject);
-        let serves =
-            |it: &&Certificate| same && it.ca != self.ca() && SystemTime::now() < it.valid.end;
-        self.with_previous([current].into_iter().chain(previous).find(serves).cloned())
+        let is_same_subject = before.cluster == self.cluster && before.subject == self.subject;
+        let is_usable = |certificate: &&Certificate| {
+            is_same_subject
+                && certificate.ca != self.ca()
+                && SystemTime::now() < certificate.valid.end
+        };
+        let mut newest_first = [current].into_iter().chain(previous);
+        self.with_previous(newest_first.find(is_usable).cloned())
     }
 
     /// Returns this identity without the previous CA.
@@ -240,8 +244,9 @@ impl TlsIdentity {
     /// that was days ahead.
     #[must_use]
     pub fn is_due(&self, now: SystemTime) -> bool {
-        !(self.own_certificates.current.valid.start..self.issued() + self.renewal_interval())
-            .contains(&now)
+        let valid_from = self.own_certificates.current.valid.start;
+        let renew_at = self.issued() + self.renewal_interval();
+        now < valid_from || now >= renew_at
     }
 
     /// A sans-I/O client connection that accepts only `node` as its peer.
@@ -313,8 +318,10 @@ impl CertificateSet {
     /// Selects the certificate for a peer that trusts the CAs with these names.
     fn select<'n>(&self, mut trusted: impl Iterator<Item = &'n [u8]>) -> Arc<CertifiedKey> {
         let knows_current = trusted.any(|name| name == self.current.issuer);
-        let previous = self.previous.as_ref().filter(|_| !knows_current);
-        Arc::clone(&previous.unwrap_or(&self.current).key)
+        match &self.previous {
+            Some(previous) if !knows_current => Arc::clone(&previous.key),
+            _ => Arc::clone(&self.current.key),
+        }
     }
 }
 

@@ -80,11 +80,13 @@ pub async fn renew_forever(
         let attempt = timeout(ATTEMPT_TIMEOUT, refresh(issuer, path, cluster, subject)).await;
         match attempt.unwrap_or_else(|late| Err(Error::Unreachable(late.into()))) {
             Ok(identity) => {
-                (delay, last_error) =
-                    (identity.renewal_interval().clamp(MIN_INTERVAL, POLL_INTERVAL), None)
+                delay = identity.renewal_interval().clamp(MIN_INTERVAL, POLL_INTERVAL);
+                last_error = None;
             }
             Err(error) => {
-                if last_error.replace(error.to_string()) != last_error {
+                let message = error.to_string();
+                if last_error.as_ref() != Some(&message) {
+                    last_error = Some(message);
                     tracing::warn!(%error, "cannot renew the certificate; retrying");
                 }
                 delay = (delay * 2).min(POLL_INTERVAL);

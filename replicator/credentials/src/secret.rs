@@ -9,7 +9,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// Creates or replaces such a file.
+/// Atomically creates or replaces a file that only its owner can read.
 ///
 /// # Errors
 /// [`Error::Write`].

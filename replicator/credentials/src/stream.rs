@@ -68,7 +68,7 @@ pub async fn connect(
 /// Like [`connect`], for a connection that the caller has opened.
 ///
 /// # Errors
-/// The same as [`connect`].
+/// TCP and TLS errors, including an unexpected peer.
 pub async fn secure<S: AsyncRead + AsyncWrite + Unpin>(
     credentials: Option<&Credentials>,
     stream: S,

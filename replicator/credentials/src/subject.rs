@@ -109,7 +109,10 @@ impl Subject {
                     let number = label.strip_prefix(ANY)?.strip_prefix('-')?;
                     let node = NodeId(number.parse().ok().filter(|number| *number > 0)?);
                     // One node must not have two spellings.
-                    (node.to_string() == number).then_some(Self::Node(node))?
+                    if node.to_string() != number {
+                        return None;
+                    }
+                    Self::Node(node)
                 }
             };
             Some((cluster, subject))

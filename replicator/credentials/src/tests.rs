@@ -185,7 +185,7 @@ async fn served(directory: &std::path::Path) -> Registrar {
 async fn token_works_once_before_expiry_and_only_for_its_subject() {
     let directory = tempfile::tempdir().unwrap();
     let [home, elsewhere, a, b, c] =
-        ["home", "elsewhere", "a", "b", "c"].map(|it| directory.path().join(it));
+        ["home", "elsewhere", "a", "b", "c"].map(|name| directory.path().join(name));
     let registrar = served(&home).await;
     let refused = |result| matches!(result, Err(Error::Refused(_)));
 
@@ -217,7 +217,7 @@ async fn token_works_once_before_expiry_and_only_for_its_subject() {
 async fn credentials_are_replaced_after_expiry_or_loss_of_the_ca() {
     let directory = tempfile::tempdir().unwrap();
     let [home, recreated, path] =
-        ["home", "recreated", "node.pem"].map(|it| directory.path().join(it));
+        ["home", "recreated", "node.pem"].map(|name| directory.path().join(name));
     let registrar = served(&home).await;
     enrolment::join(&registrar.token(ONE, HOUR).unwrap(), &path).await.unwrap();
     let expired = registrar.ca().unwrap().with_lifetime(Duration::ZERO).issue(cluster(1), ONE);

@@ -48,7 +48,8 @@ impl Attachments {
         let locals = self.inner();
         let mut due = self.device_check.lock().unwrap_or_else(PoisonError::into_inner);
         let check = due.is_none_or(|due| due <= Instant::now());
-        let gone = |local: &Local| check && local.device.as_ref().is_some_and(|it| !it.is_there());
+        let gone =
+            |local: &Local| check && local.device.as_ref().is_some_and(|device| !device.is_there());
         let failed = locals.iter().filter(|(_, local)| local.failed.is_some() || gone(local));
         let failed: BTreeSet<VolumeId> = failed.map(|(volume, _)| *volume).collect();
         if check && failed.is_empty() {

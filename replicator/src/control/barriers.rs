@@ -34,12 +34,17 @@ impl Coordinator {
         let mut progress = {
             let groups = self.groups();
             let progress = groups.get(&member).ok_or_else(aborted)?;
-            progress.send_if_modified(|it| it.as_mut().is_ok_and(|it| it.arrive(member, barrier)));
+            progress.send_if_modified(|state| {
+                state.as_mut().is_ok_and(|barriers| barriers.arrive(member, barrier))
+            });
             progress.subscribe()
         };
-        let decided =
-            progress.wait_for(|it| !it.as_ref().is_ok_and(|it| it.open() < Some(barrier)));
-        decided.await.is_ok_and(|it| it.is_ok()).then_some(()).ok_or_else(aborted)
+        let decided = progress.wait_for(|state| match state {
+            Ok(barriers) => barriers.open() >= Some(barrier),
+            Err(_) => true,
+        });
+        let is_open = decided.await.is_ok_and(|state| state.is_ok());
+        if is_open { Ok(()) } else { Err(aborted()) }
     }
 }
 
@@ -52,9 +57,9 @@ pub(super) struct Attempt<'c> {
 impl Attempt<'_> {
     /// Aborts the other members, so that they release their writes at once.
     pub(super) fn fail(&self, status: Status) {
-        self.progress.send_modify(|it| {
-            if it.is_ok() {
-                *it = Err(status);
+        self.progress.send_modify(|state| {
+            if state.is_ok() {
+                *state = Err(status);
             }
         });
     }

@@ -65,7 +65,9 @@ pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Sta
 pub(super) async fn newest(node: &Node) -> Option<Catalog> {
     let mut catalogs = Vec::new();
     for disk in node.disks.all() {
-        catalogs.extend(read(&disk).await.map(|(catalog, _)| catalog));
+        if let Ok((catalog, _)) = read(&disk).await {
+            catalogs.push(catalog);
+        }
     }
     catalogs.into_iter().max_by_key(|catalog| catalog.applied)
 }
@@ -118,7 +120,9 @@ async fn append(state: &State, disk: &Disk, at: Location, mut catalog: Catalog) 
             .await
             .ok()?;
         catalog.applied = amendment.applied;
-        catalog.volumes.extend(amendment.entries.into_iter().map(|it| (it.volume.volume, it)));
+        catalog
+            .volumes
+            .extend(amendment.entries.into_iter().map(|entry| (entry.volume.volume, entry)));
     }
     Some(catalog)
 }
@@ -181,7 +185,9 @@ pub(super) async fn sync_pools_of(node: &Arc<Node>, volume: VolumeId) -> Result<
     let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
     let mut calls = JoinSet::new();
     let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
-    for (at, pool) in in_sync.filter(|it| !state.is_unavailable(it)).map(|it| (it.node, it.pool)) {
+    for replica in in_sync.filter(|replica| !state.is_unavailable(replica)) {
+        let at = replica.node;
+        let pool = replica.pool;
         let node = Arc::clone(node);
         let applied = state.applied;
         calls.spawn(async move {
@@ -194,5 +200,9 @@ pub(super) async fn sync_pools_of(node: &Arc<Node>, volume: VolumeId) -> Result<
             done.map_err(|error| Status::unavailable(format!("node {at}: {error}")))
         });
     }
-    calls.join_all().await.into_iter().reduce(Result::or).unwrap_or(Ok(()))
+    let results = calls.join_all().await;
+    if results.iter().any(Result::is_ok) {
+        return Ok(());
+    }
+    results.into_iter().next_back().unwrap_or(Ok(()))
 }

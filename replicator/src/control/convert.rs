@@ -129,8 +129,11 @@ pub(super) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         importing: volume.is_importing(),
         backup_unix_ms: volume.backups.unwrap_or_default().last_unix_ms,
         backup_due_unix_ms: volume.backups.unwrap_or_default().due_unix_ms,
-        restored_from: volume.restore.map(|it| format!("{:016x}", it.backup)).unwrap_or_default(),
-        restored_bytes: volume.restore.map_or(0, |it| it.offset),
+        restored_from: volume
+            .restore
+            .map(|restore| format!("{:016x}", restore.backup))
+            .unwrap_or_default(),
+        restored_bytes: volume.restore.map_or(0, |restore| restore.offset),
         source_snapshot_id: match volume.source {
             Some(Source::Snapshot(snapshot)) => snapshot.to_string(),
             Some(Source::Clone { .. } | Source::Image) | None => String::new(),
@@ -149,9 +152,9 @@ pub(super) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
         snapshot_id: snapshot.snapshot.to_string(),
         name: snapshot.name.clone(),
         claim: snapshot.claim.clone(),
-        group_id: snapshot.group.as_ref().map(|it| it.id.to_string()).unwrap_or_default(),
-        group_name: snapshot.group.as_ref().map(|it| it.name.clone()).unwrap_or_default(),
-        degraded: state.volumes.get(&snapshot.volume).is_some_and(|it| degraded(state, it)),
+        group_id: snapshot.group.as_ref().map(|group| group.id.to_string()).unwrap_or_default(),
+        group_name: snapshot.group.as_ref().map(|group| group.name.clone()).unwrap_or_default(),
+        degraded: state.volumes.get(&snapshot.volume).is_some_and(|volume| degraded(state, volume)),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
         requested_bytes: snapshot.requested_size,
@@ -214,11 +217,11 @@ pub(super) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) 
             metadata::NodeStatus::Down => api::NodeState::Down,
         }
         .into(),
-        pool_bytes: total(&pools, |it| it.bytes),
-        pool_free_bytes: total(&pools, |it| it.free_bytes),
-        pool_reserve_bytes: total(&pools, |it| it.reserve_bytes),
-        provisioned_bytes: total(&pools, |it| it.provisioned_bytes),
-        replica_count: total(&pools, |it| it.replica_count),
+        pool_bytes: total(&pools, |pool| pool.bytes),
+        pool_free_bytes: total(&pools, |pool| pool.free_bytes),
+        pool_reserve_bytes: total(&pools, |pool| pool.reserve_bytes),
+        provisioned_bytes: total(&pools, |pool| pool.provisioned_bytes),
+        replica_count: total(&pools, |pool| pool.replica_count),
         pools,
         zone: node.zone.clone().unwrap_or_default(),
         release: node.build.release.clone(),

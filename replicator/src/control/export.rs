@@ -112,7 +112,7 @@ pub(super) async fn send_regions(
                 "only a replica that is down may still have the block at byte {at}; run `holdfast status`"
             ))));
         }
-        if let Some(at) = unreadable.first().filter(|_| !list_lost) {
+        if !list_lost && let Some(at) = unreadable.first() {
             return Err(Status::data_loss(format!(
                 "no replica that is up can read the block at byte {at}; run `holdfast status`"
             )));

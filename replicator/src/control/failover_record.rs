@@ -60,17 +60,18 @@ pub(super) async fn run(node: Arc<Node>) {
         // time.
         let known = event.index > begun;
         let at = if known { now } else { event.unix_ms };
-        if let (EventKind::NodeDown, Some(down)) = (event.kind, event.node) {
+        if event.kind == EventKind::NodeDown
+            && let Some(down) = event.node
+        {
             let silence = node.heartbeats.silence(down).filter(|_| known);
             let heard = silence.map(|silence| {
                 now.saturating_sub(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX))
             });
             outages.insert(down, Outage { heard, at });
         }
-        let (Some(volume), Some(epoch), Some(about)) = (event.volume, event.epoch, event.node)
-        else {
-            continue;
-        };
+        let Some(volume) = event.volume else { continue };
+        let Some(epoch) = event.epoch else { continue };
+        let Some(about) = event.node else { continue };
         match event.kind {
             EventKind::Fenced => {
                 fences.insert(volume, Fence { epoch, from: about, at });

@@ -44,7 +44,7 @@ impl Meter {
         let open: Vec<_> = join_all(stats).await.into_iter().flatten().collect();
         let totals: Vec<_> = open
             .iter()
-            .map(|(it, _)| (it.pool, it.free, it.provisioned, it.backing_full))
+            .map(|(stats, _)| (stats.pool, stats.free, stats.provisioned, stats.backing_full))
             .collect();
         let applied = node.meta.state().applied;
         if totals == self.totals
@@ -105,7 +105,8 @@ pub(super) async fn run(node: Arc<Node>) {
                 // A new leader places nothing here until it has the complete usage.
                 due = Instant::now();
             }
-            if core::mem::replace(&mut space_version, answer.space_version) != space_version {
+            if answer.space_version != space_version {
+                space_version = answer.space_version;
                 let entry =
                     |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
                 node.volume_space.set(answer.volume_space.iter().filter_map(entry).collect());
@@ -136,7 +137,8 @@ pub(super) async fn run(node: Arc<Node>) {
 }
 
 fn request(node: &Node, usage: &Report, space_version: Option<SpaceVersion>) -> HeartbeatRequest {
-    let (digest_index, digest) = node.digest.borrow().map_or((0, 0), |it| (it.applied, it.hash));
+    let (digest_index, digest) =
+        node.digest.borrow().map_or((0, 0), |digest| (digest.applied, digest.hash));
     HeartbeatRequest {
         digest_index,
         digest,

@@ -190,10 +190,12 @@ impl Heartbeats {
             term: state.applied_term,
             changes: table.space_version(state, node, hostio::clock::boottime()),
         });
-        let space = (space_version != known).then(|| table.volume_free_space(state, node));
-        let entry =
-            |(volume, bytes): (VolumeId, _)| VolumeSpace { volume_id: volume.to_string(), bytes };
-        let volume_space = space.into_iter().flatten().map(entry).collect();
+        let mut volume_space = Vec::new();
+        if space_version != known {
+            for (volume, bytes) in table.volume_free_space(state, node) {
+                volume_space.push(VolumeSpace { volume_id: volume.to_string(), bytes });
+            }
+        }
         HeartbeatResponse { volume_space, space_version, ..HeartbeatResponse::default() }
     }
 

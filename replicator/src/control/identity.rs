@@ -22,7 +22,7 @@ use types::{ClusterId, NodeId};
 
 /// How long the former address has to answer. Shorter than the timeout of the heartbeat that waits.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// The same for a daemon that starts at a new address, and for one that was refused.
+/// How long a daemon that starts at a new address, or was refused, waits for its former address to answer.
 const OWN_PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node keeps its address for this long after its last message, even if it answers no probe. The
 /// time spans three heartbeats, and is too short to have a node that has moved marked as down.

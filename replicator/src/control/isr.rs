@@ -34,7 +34,7 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 }
                 let change = Command::ShrinkIsr { volume, epoch, isr_version, remove };
                 tokio::spawn(async move {
-                    let answer = propose(&node, volume, (epoch, isr_version), change).await;
+                    let answer = propose(&node, volume, epoch, isr_version, change).await;
                     node.data.isr_changed(volume, ticket, answer);
                 });
             }
@@ -42,7 +42,7 @@ pub(super) async fn follow(node: Arc<Node>, mut events: UnboundedReceiver<DataEv
                 tracing::info!(node = %node.config.node, %volume, %epoch, add = %add.replica, "growing the ISR");
                 let change = Command::GrowIsr { volume, epoch, isr_version, add };
                 tokio::spawn(async move {
-                    let answer = propose(&node, volume, (epoch, isr_version), change).await;
+                    let answer = propose(&node, volume, epoch, isr_version, change).await;
                     node.data.isr_changed(volume, ticket, answer);
                 });
             }
@@ -167,7 +167,8 @@ async fn report(node: Arc<Node>, replica: ReplicaId, failed: Command) {
 async fn propose(
     node: &Node,
     volume: VolumeId,
-    (epoch, asked): (Epoch, IsrVersion),
+    epoch: Epoch,
+    asked: IsrVersion,
     change: Command,
 ) -> IsrAnswer {
     let deadline = Instant::now() + ISR_CHANGE;

@@ -79,7 +79,10 @@ pub(super) async fn unlock_for_reading(
     volume: VolumeId,
     given: Option<Passphrases>,
 ) -> Result<Option<DataKey>, Status> {
-    let Some(given) = given else { return check_unlocked(state, volume, None).map(|()| None) };
+    let Some(given) = given else {
+        check_unlocked(state, volume, None)?;
+        return Ok(None);
+    };
     let stored = state.keys.get(&volume).cloned().ok_or_else(|| {
         Status::invalid_argument(format!("volume {volume} is not encrypted: omit the passphrase"))
     })?;
@@ -90,7 +93,8 @@ pub(super) async fn unlock_for_reading(
     }
     let opened = tokio::task::spawn_blocking(move || open(&stored, given)).await;
     let opened = opened.map_err(|_| Status::internal("unwrapping the key ended unexpectedly"))?;
-    Ok(Some(opened.map_err(|error| key_status(volume, error))?.0))
+    let (key, _rewrapped) = opened.map_err(|error| key_status(volume, error))?;
+    Ok(Some(key))
 }
 
 /// Returns the data key, and the wrapped key that must replace `stored`, if any. CPU-intensive.

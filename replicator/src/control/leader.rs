@@ -111,7 +111,7 @@ fn pace(step: &Step, state: &State) -> Pace {
         | Step::Snapshot(snapshot::Action::Revert { .. }) => Pace::Slow,
         Step::Fencing(Action::Seal { candidates, .. })
             if candidates.iter().all(|candidate| {
-                !state.nodes.get(&candidate.node).is_some_and(|it| it.serves(candidate.pool))
+                !state.nodes.get(&candidate.node).is_some_and(|node| node.serves(candidate.pool))
             }) =>
         {
             Pace::Unreachable

@@ -15,7 +15,7 @@ pub(super) async fn finalize(node: Arc<Node>) {
     let started = Instant::now();
     let mut applied = node.meta.watch();
     drop(applied.wait_for(|_| node.meta.state().last_event > 0).await);
-    let first = node.meta.state().events.get(&1).map(|it| Duration::from_millis(it.unix_ms));
+    let first = node.meta.state().events.get(&1).map(|event| Duration::from_millis(event.unix_ms));
     let age = first.and_then(|first| hostio::clock::unix_time().checked_sub(first));
     if age.is_none_or(|age| age > started.elapsed()) {
         return;

@@ -80,12 +80,12 @@ impl Node {
     /// Fails with UNAVAILABLE during a split brain, in which each side would otherwise move the
     /// other's pods to its own data.
     pub(super) fn check_not_split(&self) -> Result<(), Status> {
-        self.split_from.borrow().first().map_or(Ok(()), |other| {
-            let here = &self.config.name;
-            Err(Status::unavailable(format!(
-                "{here} and {other} were recovered separately; see `holdfast status`"
-            )))
-        })
+        let split_from = self.split_from.borrow();
+        let Some(other) = split_from.first() else { return Ok(()) };
+        let here = &self.config.name;
+        Err(Status::unavailable(format!(
+            "{here} and {other} were recovered separately; see `holdfast status`"
+        )))
     }
 
     /// Whether `signed` is an administrator's mandate for `statement` ([`client::mandate`]).

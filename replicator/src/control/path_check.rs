@@ -33,12 +33,13 @@ pub(super) async fn run(node: Arc<Node>) {
                 tracing::warn!(%peer, %error, "cannot check the data path");
                 Finding::Inconclusive
             });
-            match (checker.record(peer, finding), finding) {
-                (false, _) => {}
-                (true, Finding::Broken(fault)) => {
-                    tracing::warn!(%peer, ?fault, "the data path is broken")
-                }
-                (true, _) => tracing::info!(%peer, "the data path works again"),
+            let has_changed = checker.record(peer, finding);
+            if !has_changed {
+                continue;
+            }
+            match finding {
+                Finding::Broken(fault) => tracing::warn!(%peer, ?fault, "the data path is broken"),
+                _ => tracing::info!(%peer, "the data path works again"),
             }
         }
         node.broken_paths.send_replace(checker.faults().map(broken_path).collect());
@@ -48,7 +49,7 @@ pub(super) async fn run(node: Arc<Node>) {
 /// Checks the port of each pool. An error is one of this node, and says nothing about the path.
 async fn check(node: &Node, to: NodeId) -> io::Result<Finding> {
     let peer = node.meta.state().nodes.get(&to).cloned().ok_or(ErrorKind::AddrNotAvailable)?;
-    let of_pools = peer.pools.iter().filter(|it| !it.is_out()).map(|it| &it.data_address);
+    let of_pools = peer.pools.iter().filter(|pool| !pool.is_out()).map(|pool| &pool.data_address);
     let addresses: BTreeSet<_> = of_pools.chain([&peer.data_address]).collect();
     for address in addresses {
         match check_port(node, to, address.parse().or(Err(ErrorKind::AddrNotAvailable))?).await? {
@@ -62,13 +63,13 @@ async fn check(node: &Node, to: NodeId) -> io::Result<Finding> {
 async fn check_port(node: &Node, to: NodeId, address: SocketAddr) -> io::Result<Finding> {
     let socket = || if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let deadline = Instant::now() + PROBE_TIMEOUT;
-    let Err(fault) = probe(node, socket()?, (to, address), deadline).await else {
+    let Err(fault) = probe(node, socket()?, to, address, deadline).await else {
         return Ok(Finding::Works);
     };
     let small = socket()?;
     use_small_frames(&small)?;
     let (small_frames, peer_answers, peer_is_up) = tokio::join!(
-        probe(node, small, (to, address), Instant::now() + COMPARISON_TIMEOUT),
+        probe(node, small, to, address, Instant::now() + COMPARISON_TIMEOUT),
         answers(node, to),
         is_up(node, to),
     );
@@ -79,7 +80,8 @@ async fn check_port(node: &Node, to: NodeId, address: SocketAddr) -> io::Result<
 async fn probe(
     node: &Node,
     socket: TcpSocket,
-    (to, address): (NodeId, SocketAddr),
+    to: NodeId,
+    address: SocketAddr,
     deadline: Instant,
 ) -> Result<(), Fault> {
     let stream = match timeout_at(deadline, socket.connect(address)).await {

@@ -263,7 +263,9 @@ impl Peer for PeerService {
                 metadata::RELEASE
             )))
         })?;
-        if let (Some(node), Command::RecordAction { message, .. }) = (caller.node(), &mut command) {
+        if let Some(node) = caller.node()
+            && let Command::RecordAction { message, .. } = &mut command
+        {
             // The leader has not seen the user that the message names.
             *message = format!("node {node} reports: {}", audit::one_line(message));
         }
@@ -334,7 +336,7 @@ impl Peer for PeerService {
         let AwaitBarrierRequest { snapshot_id, barrier } = request.into_inner();
         let known = [Barrier::Started, Barrier::Prepared, Barrier::Held]
             .into_iter()
-            .find(|it| *it as u32 == barrier);
+            .find(|known| *known as u32 == barrier);
         let barrier = known.ok_or_else(|| invalid("barrier", barrier, "0, 1 or 2"))?;
         let snapshot = id("snapshot_id", &snapshot_id)?;
         if let Some(engine) = engine_node(&self.0.meta.state(), snapshot)

@@ -16,7 +16,9 @@ pub(super) async fn run(node: &Node, disk: &Disk) {
         applied.borrow_and_update();
         let mut allowed = policy::pool::features(node.meta.state().version);
         let missing = allowed.find(|feature| !enabled.contains(feature));
-        if let Some(feature) = missing.filter(|_| disk.open_pool().is_some()) {
+        if let Some(feature) = missing
+            && disk.open_pool().is_some()
+        {
             // A pool that fails reports that itself.
             match disk.data.admin(Admin::EnableFeature(feature)).await {
                 Ok(()) => enabled.push(feature),

@@ -24,8 +24,12 @@ pub(super) async fn run(node: &Node, disk: &Disk) {
         let gauge = view.borrow_and_update().gauge.clone();
         let size = spawn_blocking(move || gauge.size()).await.ok().flatten();
         // A file that is being extended passes through many sizes.
-        let steady = core::mem::replace(&mut last, size) == size;
-        let Some(bytes) = size.filter(|_| steady && size != done) else { continue };
+        let is_steady = last == size;
+        last = size;
+        if !is_steady || size == done {
+            continue;
+        }
+        let Some(bytes) = size else { continue };
         match expand(disk, bytes).await {
             Ok(()) => done = size,
             Err(error) => node.events.report(Notice {

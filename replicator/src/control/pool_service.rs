@@ -43,8 +43,9 @@ impl Pools for PoolService {
     ) -> Answer<SetPoolModeResponse> {
         audit::about(&request, "pool", &request.get_ref().pool_id);
         let SetPoolModeRequest { pool_id, mode } = request.into_inner();
-        let known =
-            api::PoolMode::try_from(mode).ok().and_then(|it| it.name().parse::<PoolMode>().ok());
+        let known = api::PoolMode::try_from(mode)
+            .ok()
+            .and_then(|mode| mode.name().parse::<PoolMode>().ok());
         let mode = known.ok_or_else(|| invalid("mode", mode, "active, cordoned or draining"))?;
         if !self.0.proposer.leads() {
             return Err(not_leader(&self.0.meta.state(), self.0.config.node, self.0.meta.leader()));
@@ -164,7 +165,7 @@ async fn check_unused(node: &Node, path: &Path) -> Result<Option<Arc<Disk>>, Sta
     for volume in node.attachments.volumes() {
         if attach::describe(node, volume)
             .await
-            .is_some_and(|it| is_same_device(it.device.as_ref(), path))
+            .is_some_and(|attachment| is_same_device(attachment.device.as_ref(), path))
         {
             return Err(Status::failed_precondition(format!(
                 "{shown} is the device of volume {volume}"
@@ -200,8 +201,8 @@ async fn remove(node: Arc<Node>, id: String) -> Result<RemovePoolResponse, Statu
             pool.path
         )));
     }
-    let is_it = |entry: &Entry| entry.pool.as_ref().is_some_and(|it| it.id == pool.id);
-    let disk = node.disks.entries().into_iter().find(is_it).and_then(|entry| entry.disk);
+    let has_pool = |entry: &Entry| entry.pool.as_ref().is_some_and(|info| info.id == pool.id);
+    let disk = node.disks.entries().into_iter().find(has_pool).and_then(|entry| entry.disk);
     pool_tasks::remove(&node, pool.id, disk).await?;
     drop(change);
 
@@ -209,11 +210,13 @@ async fn remove(node: Arc<Node>, id: String) -> Result<RemovePoolResponse, Statu
         return Ok(RemovePoolResponse { erased: false });
     };
     let cluster = node.config.cluster;
-    // The path may lead to another disk by now.
     let erase = move || {
-        Ok(data::pool_id(&path, cluster)? == pool.id && data::wipe_pool(&path, cluster)?.is_some())
+        // The path may lead to another disk by now.
+        if data::pool_id(&path, cluster)? != pool.id {
+            return Ok(false);
+        }
+        Ok(data::wipe_pool(&path, cluster)?.is_some())
     };
-    Ok(RemovePoolResponse {
-        erased: matches!(timeout(COMMAND_TIMEOUT, blocking(erase)).await, Ok(Ok(true))),
-    })
+    let erased = matches!(timeout(COMMAND_TIMEOUT, blocking(erase)).await, Ok(Ok(true)));
+    Ok(RemovePoolResponse { erased })
 }

@@ -24,7 +24,9 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut tasks = JoinSet::new();
     loop {
         let disks = list.borrow_and_update().clone();
-        for disk in disks.iter().filter(|disk| !known.iter().any(|it| Arc::ptr_eq(it, disk))) {
+        for disk in
+            disks.iter().filter(|disk| !known.iter().any(|served| Arc::ptr_eq(served, disk)))
+        {
             tasks.spawn(serve(Arc::clone(&node), Arc::clone(disk)));
         }
         known = disks;
@@ -41,7 +43,7 @@ async fn serve(node: Arc<Node>, disk: Arc<Disk>) {
     let mut list = node.disks.watch();
     tokio::select! {
         biased;
-        _ = list.wait_for(|all| !all.iter().any(|it| Arc::ptr_eq(it, &disk))) => {}
+        _ = list.wait_for(|all| !all.iter().any(|listed| Arc::ptr_eq(listed, &disk))) => {}
         () = reopen::run(&node, &disk) => {}
         () = reconcile::run(&node, &disk) => {}
         () = catalog::run(&node, &disk) => {}
@@ -61,15 +63,19 @@ pub(super) async fn follow_record(node: Arc<Node>) {
         let change = node.pool_changes.lock().await;
         let state = node.meta.state();
         let current = !node.meta.is_suspended() && state.nodes.contains_key(&node.config.node);
-        for Entry { disk, pool } in node.disks.entries().into_iter().filter(|_| current) {
-            let unlisted = disk.as_ref().is_none_or(|it| matches!(it.origin, Origin::Unlisted(_)));
+        let entries = if current { node.disks.entries() } else { Vec::new() };
+        for Entry { disk, pool } in entries {
+            let unlisted =
+                disk.as_ref().is_none_or(|disk| matches!(disk.origin, Origin::Unlisted(_)));
             match (disk, pool) {
                 (None, Some(pool)) if sought.insert(pool.id) => {
                     node.disks.insert_recorded(&pool).await;
                 }
                 (disk, Some(pool)) if unlisted => {
                     let at = node.location(pool.id);
-                    let drained = state.pool(at).is_some_and(|it| it.mode == PoolMode::Draining)
+                    let drained = state
+                        .pool(at)
+                        .is_some_and(|record| record.mode == PoolMode::Draining)
                         && state.replicas_in(at).all(|(_, replica)| !state.blocks_removal(replica))
                         && state.check_pool_removal(at).is_ok();
                     if drained && let Err(error) = remove(&node, pool.id, disk).await {

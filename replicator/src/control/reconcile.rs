@@ -35,7 +35,8 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
         let state = node.meta.state();
         let complete = view.borrow_and_update().has_changed() || Instant::now() >= recheck;
         if complete {
-            (last, recheck) = (None, Instant::now() + RECHECK_INTERVAL.max(node.scan_interval()));
+            last = None;
+            recheck = Instant::now() + RECHECK_INTERVAL.max(node.scan_interval());
         }
         let at = disk.open_pool().map(|pool| node.location(pool));
         let Some(tasks) = tasks(&state, disk, at, last.take()).await else {
@@ -77,25 +78,23 @@ async fn tasks(
 ) -> Option<Vec<Task>> {
     let at = at?;
     let changes = last.as_ref().and_then(|last| state.changes_since(last.applied));
-    let Some((Pass { unfinished: mut ids, .. }, changes)) =
-        last.zip(changes.filter(|it| it.nodes.is_empty()))
-    else {
+    // A change of a node may concern any replica, and so needs a complete pass.
+    let changes = changes.filter(|changes| changes.nodes.is_empty());
+    let Some((last, changes)) = last.zip(changes) else {
         return Some(plan(state, at, &disk.data.replicas().await.ok()?));
     };
-    let changed = changes.volumes.iter().filter_map(|id| state.volumes.get(id));
-    ids.extend(
-        changed
-            .flat_map(|it| it.replicas.values())
-            .filter(|it| it.location() == at)
-            .map(|it| it.replica),
-    );
+    let mut ids = last.unfinished;
+    for volume in changes.volumes.iter().filter_map(|id| state.volumes.get(id)) {
+        let here = volume.replicas.values().filter(|replica| replica.location() == at);
+        ids.extend(here.map(|replica| replica.replica));
+    }
     if ids.is_empty() {
         return Some(Vec::new());
     }
     let recorded: Vec<_> = ids
         .iter()
         .filter_map(|id| state.replica(*id))
-        .filter(|(_, it)| it.location() == at)
+        .filter(|(_, replica)| replica.location() == at)
         .collect();
     let present = disk.data.replicas_among(Vec::from_iter(ids)).await.ok()?;
     Some(plan_for(state, at, &recorded, &present))

@@ -119,6 +119,8 @@ async fn plan(node: &Node, volume: VolumeId) -> Result<(SalvagePlan, FoundReplic
     }
     let present = present(node).await;
     let usable = present.iter().filter(|found| has_data_of(record, found));
+    // A partly resynced replica mixes old and new data, so it is the last resort. Otherwise the one that
+    // was in the ISR most recently loses the fewest writes.
     let found = usable.max_by_key(|found| (!found.is_partly_resynced(), found.isr));
     let found = found.ok_or_else(|| {
         let message = format!("the pool of {} has no data of volume {volume}", node.config.name);
@@ -165,9 +167,10 @@ async fn present(node: &Node) -> Vec<ReplicaInfo> {
     let mut all = Vec::new();
     for disk in node.disks.all() {
         let found = disk.data.replicas().await.unwrap_or_default();
-        let pool =
-            |it: &ReplicaInfo| Some(state.volumes.get(&it.volume)?.replicas.get(&it.replica)?.pool);
-        all.extend(found.into_iter().filter(|it| pool(it) == disk.open_pool()));
+        let pool = |replica: &ReplicaInfo| {
+            Some(state.volumes.get(&replica.volume)?.replicas.get(&replica.replica)?.pool)
+        };
+        all.extend(found.into_iter().filter(|replica| pool(replica) == disk.open_pool()));
     }
     all
 }

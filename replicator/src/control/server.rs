@@ -79,7 +79,7 @@ pub(crate) struct Guarded<S> {
 }
 
 impl<S> Guarded<S> {
-    fn new((stream, caller): (S, Caller), permit: OwnedSemaphorePermit) -> Self {
+    fn new(stream: S, caller: Caller, permit: OwnedSemaphorePermit) -> Self {
         let deadline = Some(Box::pin(tokio::time::sleep(HANDSHAKE_TIMEOUT)));
         Self { stream, caller, deadline, seen: 0, _permit: permit }
     }
@@ -303,12 +303,13 @@ pub(crate) fn accept<L: Listener>(listener: L) -> mpsc::Receiver<io::Result<Guar
                     let connections = connections.clone();
                     let limit = Arc::clone(&limit);
                     handshakes.spawn(async move {
-                        if let Ok(Ok(accepted_stream)) = timeout(HANDSHAKE_TIMEOUT, handshake).await
+                        if let Ok(Ok((stream, caller))) =
+                            timeout(HANDSHAKE_TIMEOUT, handshake).await
                             && let Ok(permit) = limit.acquire_owned().await
                         {
                             // The receiver is gone only during shutdown.
                             let _ =
-                                connections.send(Ok(Guarded::new(accepted_stream, permit))).await;
+                                connections.send(Ok(Guarded::new(stream, caller, permit))).await;
                         }
                     });
                 }

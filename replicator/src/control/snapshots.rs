@@ -162,7 +162,7 @@ async fn request_snapshot(
         return attach::take_snapshot(node, volume, snapshot, coordinator).await;
     }
     let peer = peer(node, at, SNAPSHOT_TIMEOUT)?;
-    peer.take_snapshot(&volume.to_string(), &snapshot.to_string(), coordinator.map(|it| it.0))
+    peer.take_snapshot(&volume.to_string(), &snapshot.to_string(), coordinator.map(|id| id.0))
         .await
         .map_err(status)
 }

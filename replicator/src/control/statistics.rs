@@ -55,15 +55,17 @@ async fn pool(
     counted: Option<&data::Statistics>,
 ) -> api::PoolStatistics {
     let state = node.meta.state();
-    let usage =
-        |it: &store::Usage| api::Usage { used_bytes: it.used, exclusive_bytes: it.exclusive };
+    let usage = |usage: &store::Usage| api::Usage {
+        used_bytes: usage.used,
+        exclusive_bytes: usage.exclusive,
+    };
     let replica = |replica: &ReplicaInfo| api::ReplicaStatistics {
         volume_id: replica.volume.to_string(),
         allocated_bytes: replica.allocated,
         in_sync: state
             .volumes
             .get(&replica.volume)
-            .is_some_and(|it| it.isr.contains(&replica.replica)),
+            .is_some_and(|volume| volume.isr.contains(&replica.replica)),
         usage: Some(usage(&replica.usage)),
         family: replica.family.map(|family| api::Family {
             id: family.representative.to_string(),
@@ -89,10 +91,10 @@ async fn pool(
         capacity_bytes: bytes,
         free_bytes,
         reserve_bytes,
-        provisioned_bytes: counted.map_or(0, |it| it.pool.provisioned),
-        failed: counted.is_none_or(|it| it.pool.failed),
-        io: counted.map(|it| io(&it.disk)),
-        checksum_errors: counted.map_or(0, |it| it.checksum_errors),
+        provisioned_bytes: counted.map_or(0, |counted| counted.pool.provisioned),
+        failed: counted.is_none_or(|counted| counted.pool.failed),
+        io: counted.map(|counted| io(&counted.disk)),
+        checksum_errors: counted.map_or(0, |counted| counted.checksum_errors),
         replicas: replicas.iter().map(replica).collect(),
     }
 }
@@ -115,7 +117,7 @@ pub(super) async fn of(node: &Node) -> Result<api::Statistics, DataError> {
         boottime_ns: hostio::clock::boottime().0,
         cpu_seconds: hostio::clock::cpu_time().as_secs_f64(),
         latency_bounds_seconds: LATENCY_BOUNDS.map(|bound| bound.as_secs_f64()).into(),
-        volumes: threads.values().flat_map(|it| &it.volumes).map(volume).collect(),
+        volumes: threads.values().flat_map(|thread| &thread.volumes).map(volume).collect(),
         pools,
         raft: Some(api::RaftStatistics {
             leader: raft.leader.unwrap_or_default().0,

@@ -198,7 +198,9 @@ impl Applied {
     /// Queues the `changed` records of `state` for the worker, or all records if `changed` is
     /// `None`.
     fn enqueue(&mut self, state: &State, changed: Option<&BTreeSet<Changed>>) {
-        let changed = changed.filter(|_| !self.renew());
+        // A new worker's database is empty, so it needs all records.
+        let has_new_worker = changed.is_some() && self.renew();
+        let changed = if has_new_worker { None } else { changed };
         let Some(worker) = &self.worker else { return };
         let batch = match changed {
             Some(changed) => Batch::new(self.identity, state, changed),

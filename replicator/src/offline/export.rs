@@ -68,11 +68,16 @@ impl Export {
         }
         let cipher = self.cipher(volume)?;
         let failed = |source| OfflineError::File { path: self.output.clone(), source };
-        let output = (!self.dry_run).then(|| Output::create(&self.output, image.size));
-        let output = output.transpose().map_err(failed)?;
+        let output = if self.dry_run {
+            None
+        } else {
+            Some(Output::create(&self.output, image.size).map_err(failed)?)
+        };
         let mut scan = Scan::new(volume.label(), snapshot.map(Snapshot::label));
         for chunk in pool.read(image) {
-            if let Some(&offset) = chunk.damaged.first().filter(|_| !self.skip_damaged) {
+            if !self.skip_damaged
+                && let Some(&offset) = chunk.damaged.first()
+            {
                 return Err(OfflineError::DamagedBlock { offset });
             }
             scan.add(&chunk);
@@ -83,7 +88,9 @@ impl Export {
             };
             output.write(chunk.offset, data.as_slice()).map_err(failed)?;
         }
-        output.map(|output| output.publish(&self.output)).transpose().map_err(failed)?;
+        if let Some(output) = output {
+            output.publish(&self.output).map_err(failed)?;
+        }
         let warnings =
             damage.into_iter().chain(caveat(volume, snapshot).map(str::to_owned)).collect();
         Ok(Report {
@@ -103,21 +110,22 @@ impl Export {
         for volume in volumes {
             let ids = [volume.volume.to_string(), volume.replica.to_string()];
             let mut names = ids.iter().chain(&volume.name).chain(&volume.claim);
-            if self
-                .volume
-                .as_ref()
-                .is_some_and(|wanted| !names.any(|it| it == wanted && !it.is_empty()))
+            if let Some(wanted) = &self.volume
+                && !names.any(|name| name == wanted && !name.is_empty())
             {
                 continue;
             }
             let Some(wanted) = &self.snapshot else {
-                found.extend(volume.head.map(|head| (volume, None, head)));
+                if let Some(head) = volume.head {
+                    found.push((volume, None, head));
+                }
                 continue;
             };
-            let named = |it: &&Snapshot| [it.label(), it.snapshot.to_string()].contains(wanted);
-            found.extend(
-                volume.snapshots.iter().filter(named).map(|it| (volume, Some(it), it.image)),
-            );
+            for snapshot in &volume.snapshots {
+                if snapshot.label() == *wanted || snapshot.snapshot.to_string() == *wanted {
+                    found.push((volume, Some(snapshot), snapshot.image));
+                }
+            }
         }
         let wanted = [("snapshot", &self.snapshot), ("volume", &self.volume)];
         let wanted =
@@ -128,7 +136,9 @@ impl Export {
             [] => Err(OfflineError::NotFound { wanted }),
             _ => {
                 let ids = found.iter().map(|(volume, snapshot, _)| match snapshot {
-                    Some(it) => format!("snapshot {} of replica {}", it.snapshot, volume.replica),
+                    Some(snapshot) => {
+                        format!("snapshot {} of replica {}", snapshot.snapshot, volume.replica)
+                    }
                     None => format!("replica {}", volume.replica),
                 });
                 Err(OfflineError::Ambiguous { wanted, ids: ids.collect::<Vec<_>>().join(", ") })
@@ -155,7 +165,9 @@ impl Export {
             File::open(path).and_then(|file| file.take(KEY_FILE_LIMIT).read_to_end(&mut bytes))
         };
         read.map_err(|source| OfflineError::File { path: path.clone(), source })?;
-        Ok(Some(SectorCipher::new(&DataKey::from_wrapped(&key.bytes, &Passphrase::new(bytes)?)?)))
+        let passphrase = Passphrase::new(bytes)?;
+        let data_key = DataKey::from_wrapped(&key.bytes, &passphrase)?;
+        Ok(Some(SectorCipher::new(&data_key)))
     }
 }
 
@@ -165,7 +177,7 @@ fn caveat(volume: &Volume, snapshot: Option<&Snapshot>) -> Option<&'static str> 
         (None, _) => {
             Some("the catalog does not list the volume, so the image may be outdated or encrypted")
         }
-        (_, Some(it)) if !it.confirmed => {
+        (_, Some(snapshot)) if !snapshot.confirmed => {
             Some("the catalog does not confirm that this replica has the whole snapshot")
         }
         (Some(false), None) => {
@@ -189,7 +201,7 @@ struct Output {
 impl Output {
     fn create(path: &Path, size: u64) -> io::Result<Self> {
         let parent =
-            path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+            path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let directory = File::open(parent)?;
         let unnamed = File::options()
             .write(true)
@@ -244,7 +256,9 @@ impl Output {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.scan.fmt(f)?;
-        self.warnings.iter().try_for_each(|it| writeln!(f, "Warning: {it}"))?;
+        for warning in &self.warnings {
+            writeln!(f, "Warning: {warning}")?;
+        }
         let verb = if self.dry_run { "Would write" } else { "Wrote" };
         writeln!(
             f,

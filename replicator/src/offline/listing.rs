@@ -70,17 +70,19 @@ impl Listing {
         let summary = pool.summary();
         let catalog = Catalog::decode(&summary.catalog).ok();
         let catalog = catalog.as_ref();
-        let nodes = catalog.iter().flat_map(|it| it.nodes.values()).map(|node| Node {
+        let nodes = catalog.iter().flat_map(|catalog| catalog.nodes.values()).map(|node| Node {
             node: node.node,
             name: node.name.clone(),
             pools: node.pools.iter().map(|pool| pool.id).collect(),
             control_address: node.control_address.clone(),
         });
         let mut volumes: Vec<_> =
-            pool.replicas().iter().map(|it| Volume::of(it, catalog)).collect();
+            pool.replicas().iter().map(|stored| Volume::of(stored, catalog)).collect();
         volumes.sort_by_key(Volume::label);
-        let overwritten =
-            summary.overwritten.iter().map(|it| format!("the pool was overwritten with {it}"));
+        let overwritten = summary
+            .overwritten
+            .iter()
+            .map(|found| format!("the pool was overwritten with {found}"));
         let mut notes: Vec<_> =
             summary.degraded.iter().map(|part| format!("{part} is damaged or outdated")).collect();
         if catalog.is_none() && !volumes.is_empty() {
@@ -90,8 +92,8 @@ impl Listing {
             cluster: summary.cluster,
             pool: summary.pool,
             capacity: summary.capacity,
-            node: catalog.map(|it| it.node),
-            applied: catalog.map(|it| it.applied),
+            node: catalog.map(|catalog| catalog.node),
+            applied: catalog.map(|catalog| catalog.applied),
             nodes: nodes.collect(),
             volumes,
             damage: overwritten.chain(summary.damage.iter().map(ToString::to_string)).collect(),
@@ -106,33 +108,35 @@ impl Volume {
         let entry = catalog.and_then(|catalog| catalog.entry(volume, replica));
         let record = entry.map(|entry| &entry.volume);
         let snapshots = stored.snapshots.iter().map(|&(snapshot, image)| {
-            let record =
-                entry.and_then(|it| it.snapshots.iter().find(|it| it.snapshot == snapshot));
+            let record = entry.and_then(|entry| {
+                entry.snapshots.iter().find(|record| record.snapshot == snapshot)
+            });
             Snapshot {
                 snapshot,
-                name: record.map(|it| it.name.clone()),
+                name: record.map(|record| record.name.clone()),
                 size: image.size,
-                created_unix_ms: record.map(|it| it.created_unix_ms),
-                confirmed: record.is_some_and(|it| it.replicas.contains(&replica)),
+                created_unix_ms: record.map(|record| record.created_unix_ms),
+                confirmed: record.is_some_and(|record| record.replicas.contains(&replica)),
                 image,
             }
         });
         Self {
             volume,
             replica,
-            name: record.map(|it| it.name.clone()),
-            claim: record.map(|it| it.claim.clone()),
+            name: record.map(|record| record.name.clone()),
+            claim: record.map(|record| record.claim.clone()),
             size: head.map(|head| head.size),
             allocated,
-            fs_type: record.and_then(|it| it.fs_type).map(FsType::as_str),
-            encrypted: entry.map(|it| it.key.is_some()),
-            in_sync: record
-                .map(|it| it.isr.contains(&replica) && it.lifecycle != Lifecycle::Populating),
+            fs_type: record.and_then(|record| record.fs_type).map(FsType::as_str),
+            encrypted: entry.map(|entry| entry.key.is_some()),
+            in_sync: record.map(|record| {
+                record.isr.contains(&replica) && record.lifecycle != Lifecycle::Populating
+            }),
             epoch: sealed,
             clean,
             snapshots: snapshots.collect(),
             head,
-            key: entry.and_then(|it| it.key.clone()),
+            key: entry.and_then(|entry| entry.key.clone()),
         }
     }
 

@@ -57,14 +57,21 @@ impl fmt::Display for Report {
         };
         writeln!(f, "Pool:     {} ({})", listing.pool, format_size(listing.capacity))?;
         writeln!(f, "Cluster:  {}", listing.cluster)?;
-        if let Some(node) = listing.nodes.iter().find(|it| Some(it.node) == listing.node) {
+        if let Some(node) = listing.nodes.iter().find(|node| Some(node.node) == listing.node) {
             let applied = listing.applied.unwrap_or_default();
             writeln!(f, "Node:     {} ({}), as of Raft index {applied}", node.node, node.name)?;
         }
         writeln!(f, "Volumes:  {}", listing.volumes.len())?;
-        listing.damage.iter().try_for_each(|it| writeln!(f, "Damage:   {it}"))?;
-        listing.notes.iter().try_for_each(|it| writeln!(f, "Note:     {it}"))?;
-        listing.volumes.iter().try_for_each(|volume| describe(volume, f))
+        for damage in &listing.damage {
+            writeln!(f, "Damage:   {damage}")?;
+        }
+        for note in &listing.notes {
+            writeln!(f, "Note:     {note}")?;
+        }
+        for volume in &listing.volumes {
+            describe(volume, f)?;
+        }
+        Ok(())
     }
 }
 
@@ -84,7 +91,14 @@ fn describe(volume: &Volume, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     };
     let closed = if volume.clean { "closed cleanly" } else { "not closed cleanly" };
     writeln!(f, "  State:     {in_sync}, epoch {}, {closed}", volume.epoch.0)?;
-    volume.snapshots.iter().try_for_each(|it| {
-        writeln!(f, "  Snapshot:  {} ({}, id {})", it.label(), format_size(it.size), it.snapshot)
-    })
+    for snapshot in &volume.snapshots {
+        writeln!(
+            f,
+            "  Snapshot:  {} ({}, id {})",
+            snapshot.label(),
+            format_size(snapshot.size),
+            snapshot.snapshot
+        )?;
+    }
+    Ok(())
 }

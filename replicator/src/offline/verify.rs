@@ -19,10 +19,14 @@ impl Report {
         let Listing { volumes, damage, notes, .. } = Listing::of(pool);
         let mut images = Vec::new();
         for volume in &volumes {
-            let snapshots = volume.snapshots.iter().map(|it| (Some(it.label()), it.image));
-            for (snapshot, image) in volume.head.map(|it| (None, it)).into_iter().chain(snapshots) {
+            let snapshots =
+                volume.snapshots.iter().map(|snapshot| (Some(snapshot.label()), snapshot.image));
+            let head = volume.head.map(|image| (None, image));
+            for (snapshot, image) in head.into_iter().chain(snapshots) {
                 let mut scan = Scan::new(volume.label(), snapshot);
-                pool.read(image).for_each(|chunk| scan.add(&chunk));
+                for chunk in pool.read(image) {
+                    scan.add(&chunk);
+                }
                 images.push(scan);
             }
         }
@@ -37,9 +41,15 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.damage.iter().try_for_each(|it| writeln!(f, "Damage: {it}"))?;
-        self.notes.iter().try_for_each(|it| writeln!(f, "Note: {it}"))?;
-        self.images.iter().try_for_each(|scan| scan.fmt(f))?;
+        for damage in &self.damage {
+            writeln!(f, "Damage: {damage}")?;
+        }
+        for note in &self.notes {
+            writeln!(f, "Note: {note}")?;
+        }
+        for scan in &self.images {
+            scan.fmt(f)?;
+        }
         if self.intact { writeln!(f, "No damaged data was found.") } else { Ok(()) }
     }
 }

@@ -80,8 +80,9 @@ impl View {
     pub fn kubelet(&self, configured: &Path, pod_uid: &str) -> Check {
         const NAME: &str = "kubelet directory";
         let found = self.kubelet_directories(pod_uid);
-        let Some(actual) = found.last().filter(|_| !found.contains(&configured)) else {
-            return self.directory(NAME, configured, true);
+        let actual = match found.last() {
+            Some(actual) if !found.contains(&configured) => actual,
+            _ => return self.directory(NAME, configured, true),
         };
         let is_link = self.open(&configured.join("pods").join(pod_uid)).is_some();
         let configured = configured.display();

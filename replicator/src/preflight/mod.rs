@@ -67,7 +67,9 @@ impl Options {
         ];
         let view = match &self.pod_uid {
             // If init does not see the pod's mounts, its view says nothing about kubelet's.
-            Some(uid) => View::of("/proc/1").filter(|it| !it.kubelet_directories(uid).is_empty()),
+            Some(uid) => {
+                View::of("/proc/1").filter(|view| !view.kubelet_directories(uid).is_empty())
+            }
             None => View::of("/proc/self"),
         };
         let Some(view) = view else {
@@ -75,7 +77,9 @@ impl Options {
             return checks;
         };
         checks.push(view.directory("directory", &self.directory, self.pod_uid.is_some()));
-        checks.extend(self.pod_uid.iter().map(|uid| view.kubelet(&self.kubelet_directory, uid)));
+        if let Some(uid) = &self.pod_uid {
+            checks.push(view.kubelet(&self.kubelet_directory, uid));
+        }
         // A starting daemon waits for its predecessor's ports, and reports a conflict itself.
         if !self.starting && !view.has_replicator(&self.directory) {
             checks.push(kernel::ports(&[CONTROL_PORT, DATA_PORT]));

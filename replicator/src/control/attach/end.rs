@@ -21,11 +21,20 @@ const SHUTDOWN_DETACH_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long shutdown waits for an absent fd store. The pods of both may be replaced at the same
 /// time.
 const FD_STORE_WAIT: Duration = Duration::from_secs(15);
-/// The same wait once the engines have stopped. It is shorter because I/O is blocked by then.
+/// How long shutdown waits for an absent fd store once the engines have stopped. It is short because
+/// I/O is blocked by then.
 const FINAL_FD_STORE_WAIT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of one command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// An engine that has stopped, and whose attachment is yet to be ended in the record.
+pub(super) struct Stopped {
+    pub epoch: Epoch,
+    pub instance: EngineInstance,
+    /// Whether it closed cleanly (R20).
+    pub clean: bool,
+}
 
 /// Detaches `volume` from this node. Nothing remains afterwards, except a failed device if its
 /// users did not close it. Idempotent.
@@ -58,8 +67,8 @@ pub(in crate::control) async fn detach(
                 },
             }
         }
-        let clean = tear_down(&node, volume).await;
-        release(&node, volume, clean).await
+        let stopped = tear_down(&node, volume).await;
+        release(&node, volume, stopped).await
     });
     work.await.unwrap_or_else(|_| Err(Status::internal("the detach ended unexpectedly")))
 }
@@ -123,7 +132,7 @@ async fn outlives(node: &Arc<Node>, volume: VolumeId) -> bool {
 pub(in crate::control) async fn suspend_all(node: &Arc<Node>) {
     let suspend = |volume| async move {
         let Ok(_operation) = node.attachments.begin(volume) else { return };
-        let device = node.attachments.inner().get(&volume).and_then(|l| l.device.clone());
+        let device = node.attachments.inner().get(&volume).and_then(|local| local.device.clone());
         let Some(device) = device else { return };
         let until = Instant::now() + SHUTDOWN_DETACH_TIMEOUT;
         let suspended = timeout_at(until, device.suspend(node.host())).await.is_ok();
@@ -153,12 +162,8 @@ pub(in crate::control) async fn suspend_all(node: &Arc<Node>) {
     futures::future::join_all(node.attachments.volumes().into_iter().map(suspend)).await;
 }
 
-/// Removes an attachment's local state, whatever condition it is in. Returns its epoch and engine,
-/// and whether the engine closed cleanly (R20).
-pub(super) async fn tear_down(
-    node: &Node,
-    volume: VolumeId,
-) -> Option<(Epoch, EngineInstance, bool)> {
+/// Removes an attachment's local state, whatever condition it is in. Returns `None` if it has none.
+pub(super) async fn tear_down(node: &Node, volume: VolumeId) -> Option<Stopped> {
     let (epoch, instance, device, failed) = {
         let mut locals = node.attachments.inner();
         let local = locals.get_mut(&volume)?;
@@ -182,7 +187,7 @@ pub(super) async fn tear_down(
     }
     let clean = stop(node, volume).await && !failed;
     node.attachments.inner().remove(&volume);
-    Some((epoch, instance, clean))
+    Some(Stopped { epoch, instance, clean })
 }
 
 async fn stop(node: &Node, volume: VolumeId) -> bool {
@@ -209,7 +214,9 @@ pub(super) async fn abort_attach(
 ) {
     tear_down(node, volume).await;
     // If the leader is unreachable, the next attach or a fence supersedes this epoch.
-    if let Err(status) = release(node, volume, Some((epoch, instance, false))).await {
+    if let Err(status) =
+        release(node, volume, Some(Stopped { epoch, instance, clean: false })).await
+    {
         tracing::warn!(node = %node.config.node, %volume, %epoch, error = status.message(), "cannot record the detach");
     }
 }
@@ -219,7 +226,7 @@ pub(super) async fn abort_attach(
 pub(super) async fn release(
     node: &Node,
     volume: VolumeId,
-    here: Option<(Epoch, EngineInstance, bool)>,
+    here: Option<Stopped>,
 ) -> Result<(), Status> {
     if here.is_none() {
         // The record must show the current attachment, and the local state may be stale.
@@ -232,15 +239,11 @@ pub(super) async fn release(
         | Attachment::Attached { node: at, instance }
             if at == node.config.node =>
         {
-            Some((record.epoch, instance))
+            Some(Stopped { epoch: record.epoch, instance, clean: false })
         }
         _ => None,
     };
-    let (epoch, instance, clean) = match (here, held) {
-        (Some((epoch, instance, clean)), _) => (epoch, instance, clean),
-        (None, Some((epoch, instance))) => (epoch, instance, false),
-        (None, None) => return Ok(()),
-    };
+    let Some(Stopped { epoch, instance, clean }) = here.or(held) else { return Ok(()) };
     let detach = Command::Detach { volume, epoch, instance, clean };
     match node.proposer.propose(detach, COMMAND_TIMEOUT).await {
         Ok(_) => Ok(()),

@@ -77,11 +77,11 @@ impl<'n> Internal<'n> {
 
     /// Stops the engine; returns whether it closed cleanly on every in-sync replica.
     pub(super) async fn stop(&self) -> bool {
-        end::tear_down(self.node, self.volume).await.is_some_and(|(_, _, clean)| clean)
+        end::tear_down(self.node, self.volume).await.is_some_and(|stopped| stopped.clean)
     }
 
     pub(super) async fn release(self, clean: bool) {
-        let here = Some((self.epoch, self.instance, clean));
+        let here = Some(end::Stopped { epoch: self.epoch, instance: self.instance, clean });
         // If the leader is unreachable, `release_dead` or a fence ends the attachment later.
         if let Err(status) = end::release(self.node, self.volume, here).await {
             tracing::warn!(volume = %self.volume, epoch = %self.epoch, error = status.message(), "cannot record the detach");
@@ -95,7 +95,7 @@ fn is_superseded(node: &Node, volume: VolumeId) -> bool {
     let locals = node.attachments.inner();
     locals
         .get(&volume)
-        .is_some_and(|it| !is_ours(&node.meta.state(), volume, it.epoch, it.instance))
+        .is_some_and(|local| !is_ours(&node.meta.state(), volume, local.epoch, local.instance))
 }
 
 /// Takes a snapshot that has been begun in Raft, of a volume that is attached here or detached, and
@@ -109,7 +109,8 @@ pub(in crate::control) async fn take_snapshot(
 ) -> Result<(), Status> {
     let node = Arc::clone(node);
     let work = tokio::spawn(async move {
-        let serves = node.attachments.inner().get(&volume).is_some_and(|l| l.device.is_some());
+        let serves =
+            node.attachments.inner().get(&volume).is_some_and(|local| local.device.is_some());
         if serves && !is_superseded(&node, volume) {
             node.filesystems.sync(&node.events, volume).await;
             return take(&node, volume, snapshot, coordinator).await;
@@ -132,7 +133,8 @@ pub(in crate::control) async fn take_snapshot(
 /// Reports each barrier that the engine has `reached` to node `at`, and passes on the answer.
 async fn relay_barriers(
     node: &Node,
-    (volume, snapshot): (VolumeId, SnapshotId),
+    volume: VolumeId,
+    snapshot: SnapshotId,
     at: NodeId,
     mut reached: mpsc::UnboundedReceiver<Barrier>,
 ) {
@@ -160,7 +162,7 @@ async fn take(
     let (barriers, reached) = mpsc::unbounded_channel();
     let relay = async {
         if let Some(at) = coordinator {
-            relay_barriers(node, (volume, snapshot), at, reached).await;
+            relay_barriers(node, volume, snapshot, at, reached).await;
         }
         core::future::pending().await
     };
@@ -237,8 +239,8 @@ pub(in crate::control) async fn release_dead(node: Arc<Node>) {
             let state = node.meta.state();
             state
                 .attached_to(here)
-                .filter(|v| is_dead(&node, &state, v))
-                .map(|v| v.volume)
+                .filter(|record| is_dead(&node, &state, record))
+                .map(|record| record.volume)
                 .collect()
         };
         for volume in &dead {

@@ -44,7 +44,7 @@ pub(in crate::control) async fn lift(
     };
     // Save the note first, so that the next daemon cannot run pods without their limits. Never save
     // one for a failed device, which the next daemon would then resume (R4).
-    if let Some(path) = device.path().filter(|_| works) {
+    if works && let Some(path) = device.path() {
         device.note(node.host(), path.to_owned()).await;
     }
     if let Some(record) = node.meta.state().volumes.get(&volume) {

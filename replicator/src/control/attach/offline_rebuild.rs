@@ -52,8 +52,9 @@ async fn finished(node: &Node, volume: VolumeId, internal: &Internal<'_>) {
     let mut applied = node.meta.watch();
     let size = || node.meta.state().volumes.get(&volume).map(|record| record.size);
     let begun_with = size();
-    let reverting =
-        || node.meta.state().volumes.get(&volume).is_some_and(|it| it.reverting_to().is_some());
+    let reverting = || {
+        node.meta.state().volumes.get(&volume).is_some_and(|record| record.reverting_to().is_some())
+    };
     let mut idle_since = None;
     loop {
         applied.borrow_and_update();
@@ -62,8 +63,11 @@ async fn finished(node: &Node, volume: VolumeId, internal: &Internal<'_>) {
             return;
         }
         // Unrelated changes of the state do not reset the timer.
-        idle_since = offline_rebuild_done(&node.meta.state(), volume)
-            .then(|| idle_since.unwrap_or_else(Instant::now));
+        if !offline_rebuild_done(&node.meta.state(), volume) {
+            idle_since = None;
+        } else if idle_since.is_none() {
+            idle_since = Some(Instant::now());
+        }
         let idle = idle_since.map_or(Duration::ZERO, |since| since.elapsed());
         if idle >= IDLE_TIMEOUT {
             return;

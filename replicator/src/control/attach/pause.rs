@@ -63,7 +63,8 @@ pub(in crate::control) async fn follow(node: Arc<Node>, volume: VolumeId, epoch:
             }
             return;
         };
-        if !core::mem::replace(&mut reported, true) {
+        if !reported {
+            reported = true;
             let volume_id = volume.to_string();
             let reason = ErrorCode::IoPaused.name().to_owned();
             node.events.report(Notice {
@@ -91,8 +92,9 @@ async fn users_were_killed(node: &Node, volume: VolumeId) -> bool {
         .and_then(|local| Some(local.device.as_ref()?.path()?.to_owned()));
     let Some(device) = device else { return false };
     let look = move || {
-        std::fs::metadata(device)
-            .map(|it| hostio::killed::blocks_only_killed(DeviceNumber::of(it.rdev()), NODE_PLUGIN))
+        std::fs::metadata(device).map(|file| {
+            hostio::killed::blocks_only_killed(DeviceNumber::of(file.rdev()), NODE_PLUGIN)
+        })
     };
     blocking("look for killed users of the device", look).await.unwrap_or(false)
 }

@@ -19,19 +19,17 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
     // One task per volume, so that a volume that is busy for hours (populating) does not block the
     // others.
     let waiting: Arc<Mutex<BTreeSet<VolumeId>>> = Arc::default();
-    let wait = |waiting: &Mutex<BTreeSet<VolumeId>>, volume, waits| {
-        let mut waiting = waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        if waits { waiting.insert(volume) } else { waiting.remove(&volume) }
-    };
     let hand_over = |volume| {
         let node = Arc::clone(&node);
         let waiting = Arc::clone(&waiting);
         async move {
             // Lock the volume, or the fd store could be left with an outdated device.
             let _operation = node.attachments.begin_queued(volume).await;
-            wait(&waiting, volume, false);
-            let working = |local: &Local| local.failed.is_none().then(|| local.device.clone());
-            let device = node.attachments.inner().get(&volume).and_then(working).flatten();
+            waiting.lock().unwrap_or_else(PoisonError::into_inner).remove(&volume);
+            let device = match node.attachments.inner().get(&volume) {
+                Some(Local { device, failed: None, .. }) => device.clone(),
+                _ => None,
+            };
             if let Some(device) = device {
                 device.hand_over(node.host()).await;
             }
@@ -43,7 +41,8 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
         tracing::warn!(node = %node.config.node, "the fd store has exited or is missing devices");
         while tasks.try_join_next().is_some() {}
         for volume in node.attachments.volumes() {
-            if wait(&waiting, volume, true) {
+            let is_new = waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
+            if is_new {
                 tasks.spawn(hand_over(volume));
             }
         }

@@ -59,7 +59,7 @@ pub(in crate::control) async fn resume(node: Arc<Node>, resumption: Resumption) 
             // Release even if no epoch was granted, because the record may still name a previous
             // engine.
             let here = end::tear_down(&node, volume).await;
-            let here = here.map(|(epoch, instance, _)| (epoch, instance, false));
+            let here = here.map(|stopped| end::Stopped { clean: false, ..stopped });
             if let Err(status) = end::release(&node, volume, here).await {
                 tracing::warn!(node = %node.config.node, %volume, error = status.message(), "cannot record the detach");
             }

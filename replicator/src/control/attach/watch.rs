@@ -34,11 +34,13 @@ pub(in crate::control) async fn follow(node: Arc<Node>) {
     loop {
         let superseded = status.borrow_and_update().suspended == Some(Suspension::Superseded);
         let (locals, state) = observe(&node.attachments, || node.meta.state());
-        let changes = state.changes_since(applied).filter(|it| it.nodes.is_empty() && !superseded);
+        let changes =
+            state.changes_since(applied).filter(|changes| changes.nodes.is_empty() && !superseded);
         applied = state.applied;
         sent.retain(|volume, _| locals.binary_search_by_key(volume, |(id, ..)| *id).is_ok());
         for (volume, epoch, instance) in locals {
-            let unchanged = changes.as_ref().is_some_and(|it| !it.volumes.contains(&volume));
+            let unchanged =
+                changes.as_ref().is_some_and(|changes| !changes.volumes.contains(&volume));
             if unchanged && sent.get(&volume).is_some_and(|(of, ..)| *of == epoch) {
                 continue;
             }
@@ -59,7 +61,9 @@ pub(in crate::control) async fn follow(node: Arc<Node>) {
             let Some(record) = state.volumes.get(&volume) else { continue };
             let mut members = members(&state, record, node.config.node);
             // The engine's own view of the ISR is more current.
-            members.iter_mut().for_each(|member| member.in_isr = false);
+            for member in &mut members {
+                member.in_isr = false;
+            }
             let update = (epoch, members, record.limits);
             if sent.get(&volume) != Some(&update) {
                 node.data.set_members(volume, update.1.clone());

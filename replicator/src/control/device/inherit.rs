@@ -70,7 +70,8 @@ pub(in crate::control) fn inherit(fd_store: &FdStoreLink, config: &Config) -> Ve
     }
     for (memory, volume, fd) in memories {
         let device = inherited.iter_mut().find(|device| device.volume == volume);
-        if device.is_none_or(|device| add_memory(device, memory, fd).is_err()) {
+        let is_used = device.is_some_and(|device| add_memory(device, memory, fd).is_ok());
+        if !is_used {
             fd_store.forget(memory.name(volume));
         }
     }

@@ -63,7 +63,9 @@ impl View {
             self.boot = BootId(Uuid::new_v4());
             self.history.closed(state == PoolState::BackingFull, boottime());
         }
-        (self.error, self.claimed, self.examined) = (error, false, true);
+        self.error = error;
+        self.claimed = false;
+        self.examined = true;
     }
 }
 
@@ -94,9 +96,17 @@ impl Disk {
         let mut view = View { closed, error, boot: BootId(Uuid::new_v4()), ..View::default() };
         // This starts the backoff, and counts as no error.
         view.history.closed(true, boottime());
-        let (device, catalog, orphan_operation, orphans, filesystem) = Default::default();
-        let view = watch::Sender::new(view);
-        Self { config, origin, data, device, catalog, orphan_operation, orphans, filesystem, view }
+        Self {
+            config,
+            origin,
+            data,
+            device: Mutex::default(),
+            catalog: Mutex::default(),
+            orphan_operation: Mutex::default(),
+            orphans: watch::Sender::default(),
+            filesystem: watch::Sender::default(),
+            view: watch::Sender::new(view),
+        }
     }
 
     pub fn view(&self) -> View {
@@ -165,7 +175,9 @@ impl Disk {
             if !view.examined {
                 view.error.clear();
             }
-            (view.claimed, view.examined, view.duplicate) = (true, true, false);
+            view.claimed = true;
+            view.examined = true;
+            view.duplicate = false;
         });
     }
 
@@ -173,8 +185,10 @@ impl Disk {
     /// pool's next error is recorded later.
     pub(super) fn serve(&self, pool: OpenPool, boot: BootId) {
         self.view.send_modify(|view| {
-            (view.bytes, view.gauge) = (pool.store().stats().capacity, pool.gauge());
-            (view.boot, view.closed) = (boot, None);
+            view.bytes = pool.store().stats().capacity;
+            view.gauge = pool.gauge();
+            view.boot = boot;
+            view.closed = None;
             view.history.opened(boottime());
             self.data.serve_pool(pool);
         });

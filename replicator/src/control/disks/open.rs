@@ -60,7 +60,10 @@ impl Disks {
         for thread in data.threads() {
             thread.listen();
         }
-        errors.pop().filter(|_| fatal).map_or(Ok(disks), Err)
+        if fatal && let Some(error) = errors.pop() {
+            return Err(error);
+        }
+        Ok(disks)
     }
 
     /// Returns the errors. Once a pool is open, it does not wait long for disks that hang.
@@ -92,7 +95,11 @@ impl Disks {
         let mut newest = Catalog { applied: self.meta.state().applied, ..Catalog::default() };
         for disk in self.all() {
             let found = Catalog::decode(&disk.data.catalog().await.unwrap_or_default());
-            newest = found.ok().filter(|it| it.applied > newest.applied).unwrap_or(newest);
+            if let Ok(found) = found
+                && found.applied > newest.applied
+            {
+                newest = found;
+            }
         }
         let pools = newest.nodes.remove(&newest.node).into_iter().flat_map(|node| node.pools);
         pools.filter(|pool| !pool.configured && self.of(pool.id).is_none()).collect()
@@ -137,15 +144,16 @@ impl Disks {
         self.meta
             .state()
             .owner_of(pool)
-            .map_or("no member".into(), |it| format!("node {}", it.name))
+            .map_or("no member".into(), |owner| format!("node {}", owner.name))
     }
 
     /// The first disk whose path leads to the same device as `path`.
     pub(crate) async fn first_at(&self, path: &Path) -> Option<Arc<Disk>> {
         let disks = self.all();
         let path = path.to_owned();
-        let same =
-            move |it: &Arc<Disk>| it.config.path == path || is_same_device(&it.config.path, &path);
+        let same = move |disk: &Arc<Disk>| {
+            disk.config.path == path || is_same_device(&disk.config.path, &path)
+        };
         blocking(|| Ok(disks.into_iter().find(same))).await.ok()?
     }
 
@@ -162,14 +170,19 @@ impl Disks {
         let path = disk.config.path.clone();
         let cluster = self.config.cluster;
         let before = disk.view();
-        if let Some(other) = self.first_at(&path).await.filter(|it| !Arc::ptr_eq(it, disk)) {
+        if let Some(other) = self.first_at(&path).await.filter(|other| !Arc::ptr_eq(other, disk)) {
             return Err(DiskError::Duplicate { path, other: other.config.path.clone() });
         }
         let device = path.clone();
         let id = blocking(move || data::pool_id(&device, cluster)).await?;
         self.claim(disk, id).await?;
         let file = self.boot_file(id);
-        let boot = file.load().filter(|_| !before.examined).unwrap_or(before.boot);
+        // The saved boot id only holds at the first attempt: a disk that has failed since may have lost
+        // its cache (R9).
+        let boot = match file.load() {
+            Some(saved) if !before.examined => saved,
+            _ => before.boot,
+        };
         if disk.origin != Origin::Configured {
             // By this link `holdfast-leave` finds the pools that the configuration does not name.
             let link = file.path.with_extension("link");
@@ -199,21 +212,23 @@ impl Disks {
             Origin::Added(own) | Origin::Unlisted(own) if own == id || id.replaces(own) => {}
             Origin::Added(_) | Origin::Unlisted(_) => return Err(self.foreign(id, path)),
         }
-        let others: Vec<_> = self.all().into_iter().filter(|it| !Arc::ptr_eq(it, disk)).collect();
+        let others: Vec<_> =
+            self.all().into_iter().filter(|other| !Arc::ptr_eq(other, disk)).collect();
         // If this disk is a clone, the original must win.
         if let Some(usual) =
-            others.iter().find(|it| recorded.is_some_and(|pool| pool.path == it.path()))
+            others.iter().find(|other| recorded.is_some_and(|pool| pool.path == other.path()))
         {
             disk.examined();
             let _ =
-                timeout(self.config.timeouts.disk, usual.watch().wait_for(|it| it.examined)).await;
+                timeout(self.config.timeouts.disk, usual.watch().wait_for(|view| view.examined))
+                    .await;
         }
         let _claims = self.claims.lock().await;
-        let has_it = |it: &Arc<Disk>| {
-            let view = it.view();
+        let has_claimed = |other: &Arc<Disk>| {
+            let view = other.view();
             view.claimed && view.pool == Some(id)
         };
-        if let Some(other) = self.all().into_iter().find(has_it) {
+        if let Some(other) = self.all().into_iter().find(has_claimed) {
             return Err(DiskError::Duplicate {
                 path: path.clone(),
                 other: other.config.path.clone(),

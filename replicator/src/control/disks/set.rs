@@ -39,8 +39,16 @@ pub struct Disks {
 
 impl Disks {
     pub(super) fn new(config: Config, host: BootId, meta: MetaHandle, data: DataHandle) -> Self {
-        let (list, removed, claims) = Default::default();
-        Self { config, host, meta, data, list, removed, absent: BootId(Uuid::new_v4()), claims }
+        Self {
+            config,
+            host,
+            meta,
+            data,
+            list: watch::Sender::default(),
+            removed: watch::Sender::default(),
+            absent: BootId(Uuid::new_v4()),
+            claims: Mutex::default(),
+        }
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Disk>> {
@@ -52,7 +60,7 @@ impl Disks {
     }
 
     pub(crate) fn contains(&self, disk: &Arc<Disk>) -> bool {
-        self.list.borrow().iter().any(|it| Arc::ptr_eq(it, disk))
+        self.list.borrow().iter().any(|listed| Arc::ptr_eq(listed, disk))
     }
 
     /// The disk on which `pool` is open.
@@ -77,7 +85,7 @@ impl Disks {
             }
             let thread = self.data.thread(address).await?;
             // A thread that still waits for a removed disk cannot serve another.
-            if thread.statistics().await.is_ok_and(|it| it.disk.in_flight == 0) {
+            if thread.statistics().await.is_ok_and(|statistics| statistics.disk.in_flight == 0) {
                 let disk = Arc::new(Disk::new(config, origin, thread));
                 self.list.send_modify(|list| list.push(Arc::clone(&disk)));
                 return Ok(disk);
@@ -92,7 +100,7 @@ impl Disks {
         // Otherwise its thread may belong to another disk by now.
         if self.contains(disk) {
             disk.data.close_pool().await;
-            self.list.send_modify(|list| list.retain(|it| !Arc::ptr_eq(it, disk)));
+            self.list.send_modify(|list| list.retain(|listed| !Arc::ptr_eq(listed, disk)));
         }
     }
 
@@ -112,7 +120,7 @@ impl Disks {
         let mut pools: Vec<_> = disks.iter().map(|disk| disk.open_pool()).collect();
         let recorded = state.nodes.get(&node).into_iter().flat_map(|node| &node.pools);
         let mut missing: Vec<_> =
-            recorded.filter(|it| !pools.contains(&Some(it.id)) && wanted(&it.id)).collect();
+            recorded.filter(|pool| !pools.contains(&Some(pool.id)) && wanted(&pool.id)).collect();
 
         // A closed disk stands for the pool that it had open, or else for the one recorded at its path.
         let rules: [fn(&Disk, &PoolInfo) -> bool; 3] = [
@@ -127,21 +135,20 @@ impl Disks {
         ];
         for stands_for in rules {
             for (disk, pool) in disks.iter().zip(&mut pools).filter(|(_, pool)| pool.is_none()) {
-                *pool = missing
-                    .iter()
-                    .position(|it| stands_for(disk, it))
-                    .map(|at| missing.remove(at).id);
+                if let Some(at) = missing.iter().position(|record| stands_for(disk, record)) {
+                    *pool = Some(missing.remove(at).id);
+                }
             }
         }
 
         let awaited =
-            |it: &PoolInfo| !it.configured && disks.iter().all(|disk| disk.path() != it.path);
+            |pool: &PoolInfo| !pool.configured && disks.iter().all(|disk| disk.path() != pool.path);
         let without_disk =
-            missing.into_iter().filter(|it| needed(it.id) || awaited(it)).map(|it| {
-                let mode = if it.configured { PoolMode::Draining } else { it.mode };
+            missing.into_iter().filter(|pool| needed(pool.id) || awaited(pool)).map(|pool| {
+                let mode = if pool.configured { PoolMode::Draining } else { pool.mode };
                 Entry {
                     disk: None,
-                    pool: Some(PoolInfo { bytes: 0, boot: self.absent, mode, ..it.clone() }),
+                    pool: Some(PoolInfo { bytes: 0, boot: self.absent, mode, ..pool.clone() }),
                 }
             });
         let with_disk = disks.iter().zip(pools).map(|(disk, pool)| Entry {
@@ -158,7 +165,11 @@ impl Disks {
 
     /// The pools on record for which there is no disk.
     pub(crate) fn missing(&self) -> Vec<PoolInfo> {
-        self.entries().into_iter().filter(|it| it.disk.is_none()).filter_map(|it| it.pool).collect()
+        self.entries()
+            .into_iter()
+            .filter(|entry| entry.disk.is_none())
+            .filter_map(|entry| entry.pool)
+            .collect()
     }
 
     /// Adds a disk at the path where `pool` was last found.

@@ -19,8 +19,9 @@ pub(in crate::control) async fn admit(
     node: &Node,
     caller: &Caller,
     info: NodeInfo,
-    &RejoinRequest { term, rolled_back, generation, .. }: &RejoinRequest,
+    request: &RejoinRequest,
 ) -> Result<Arc<State>, Status> {
+    let &RejoinRequest { term, rolled_back, generation, .. } = request;
     if generation::of(term) > generation::of(node.meta.raft_status().term) {
         return Err(Status::unavailable("this leader is from before a forced recovery"));
     }
@@ -34,7 +35,9 @@ pub(in crate::control) async fn admit(
     let boots = info.pools.iter().map(|pool| pool.boot).collect();
     let owners: Vec<_> = info.pools.iter().filter_map(|pool| state.owner_of(pool.id)).collect();
     // A node that has a pool of its own replaces no other, and refuses their disks once it has a state.
-    match owners.first().filter(|_| owners.iter().all(|owner| owner.node != id)) {
+    let has_own_pool = owners.iter().any(|owner| owner.node == id);
+    let former_owner = if has_own_pool { None } else { owners.first() };
+    match former_owner {
         // The pool is the identity of the data, but a clone of a disk must not displace the original.
         Some(owner) if !state.is_down(owner.node) => {
             let message = format!("node {}, which is up, has the same pool", owner.name);

@@ -42,9 +42,9 @@ impl Recovery for RecoveryService {
         }
         let running = survivors(&self.0).await?;
         if !keep.is_empty() {
-            let mut nodes = running.iter().map(|it| &it.info);
-            let kept = nodes.find(|it| it.name == keep || it.node.to_string() == keep);
-            let kept = kept.and_then(|it| Some((it.node, it.control_address.parse().ok()?)));
+            let mut nodes = running.iter().map(|survivor| &survivor.info);
+            let kept = nodes.find(|info| info.name == keep || info.node.to_string() == keep);
+            let kept = kept.and_then(|info| Some((info.node, info.control_address.parse().ok()?)));
             let (id, address) =
                 kept.ok_or_else(|| invalid("keep", &keep, "the name or id of a running node"))?;
             if id != self.0.config.node {
@@ -94,7 +94,9 @@ pub(in crate::control) async fn inventory(node: &Node) -> Inventory {
     for pool in node.disks.pools() {
         let Some(disk) = node.disks.of(pool.id) else { continue };
         let Ok((catalog, present)) = catalog::read(&disk).await else { continue };
-        catalogs.extend((catalog.applied > 0).then_some((pool.id, catalog)));
+        if catalog.applied > 0 {
+            catalogs.insert(pool.id, catalog);
+        }
         replicas.insert(pool.id, present);
         pools.push(pool);
     }
@@ -114,8 +116,9 @@ pub(super) fn known_addresses(
     node: &Node,
     nodes: &BTreeMap<NodeId, metadata::Node>,
 ) -> BTreeSet<(NodeId, SocketAddr)> {
-    let recorded =
-        nodes.values().filter_map(|it| Some((it.node, it.control_address.parse().ok()?)));
+    let recorded = nodes
+        .values()
+        .filter_map(|record| Some((record.node, record.control_address.parse().ok()?)));
     let all = recorded.chain(node.config.peers.clone()).chain(node.transport.peers());
     let state = node.meta.state();
     all.filter(|(id, address)| {
@@ -134,12 +137,15 @@ async fn survivors(node: &Node) -> Result<Vec<Inventory>, Status> {
     let mut found = vec![inventory(node).await];
     let mut asked = BTreeSet::new();
     loop {
-        let catalogs = found.iter().flat_map(|it| it.catalogs.values()).map(|it| &it.nodes);
-        let lists = found.iter().map(|it| &*it.state.nodes).chain(catalogs);
+        let catalogs = found
+            .iter()
+            .flat_map(|survivor| survivor.catalogs.values())
+            .map(|catalog| &catalog.nodes);
+        let lists = found.iter().map(|survivor| &*survivor.state.nodes).chain(catalogs);
         let known = lists.flat_map(|nodes| known_addresses(node, nodes)).map(|(_, at)| at);
         let new: Vec<_> = known.filter(|address| asked.insert(*address)).collect();
         if new.is_empty() {
-            found.sort_by_key(|it| it.info.node);
+            found.sort_by_key(|survivor| survivor.info.node);
             return Ok(found);
         }
         let ask = |address| async move {
@@ -187,8 +193,10 @@ fn describe(Plan { state, volumes, superseded }: &Plan) -> RecoveryPlan {
             in_sync_nodes: Vec::from_iter(BTreeSet::from_iter(
                 members.map(|node| node.name.clone()),
             )),
-            snapshots: state.snapshots_of(record.volume).filter(|it| it.is_visible()).count()
-                as u32,
+            snapshots: state
+                .snapshots_of(record.volume)
+                .filter(|snapshot| snapshot.is_visible())
+                .count() as u32,
             notes: plan.notes.iter().map(|note| named(state, note).into_owned()).collect(),
         })
     };

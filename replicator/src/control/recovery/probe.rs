@@ -45,8 +45,9 @@ pub(in crate::control) async fn watch_generation(node: Arc<Node>) {
             clients.entry(address).or_insert_with(|| client_at(&node, address, PROBE_TIMEOUT));
         }
         let found = join_all(clients.values().map(|client| probe(&node, client))).await;
-        conflicts
-            .extend(found.into_iter().flatten().map(|(name, it)| (name, (it, Instant::now()))));
+        for (name, theirs) in found.into_iter().flatten() {
+            conflicts.insert(name, (theirs, Instant::now()));
+        }
         let ours = lineage(&node).await;
         conflicts.retain(|_, (theirs, seen)| {
             ours.conflicts_with(theirs) && seen.elapsed() < SPLIT_TIMEOUT
@@ -74,7 +75,7 @@ fn unheard(node: &Node) -> BTreeSet<SocketAddr> {
 /// if it was recovered separately.
 async fn probe(node: &Node, client: &Client) -> Option<(String, Lineage)> {
     let answer = client.view_cluster(ClusterView::Members).await.ok();
-    let answer = answer.filter(|it| it.cluster_id == node.config.cluster.to_string())?;
+    let answer = answer.filter(|answer| answer.cluster_id == node.config.cluster.to_string())?;
     let ours = lineage(node).await;
     let theirs = Lineage(answer.lineage.into_iter().collect());
     if theirs.includes(ours.generation()) {
@@ -87,8 +88,8 @@ async fn probe(node: &Node, client: &Client) -> Option<(String, Lineage)> {
     let record = answer
         .nodes
         .into_iter()
-        .find(|it| it.control_address.parse().ok().as_ref() == Some(&address));
-    let name = record.map_or_else(|| address.to_string(), |it| it.name);
+        .find(|record| record.control_address.parse().ok().as_ref() == Some(&address));
+    let name = record.map_or_else(|| address.to_string(), |record| record.name);
     if !node.split_from.borrow().contains(&name) {
         tracing::warn!(
             other = name,

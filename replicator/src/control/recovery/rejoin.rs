@@ -30,7 +30,8 @@ pub(in crate::control) async fn rejoin_when_suspended(node: Arc<Node>) {
     let mut status = node.meta.watch_status();
     let mut logged = String::new();
     loop {
-        let suspended = status.wait_for(|it| it.suspended.is_some()).await.map(|it| it.suspended);
+        let suspended =
+            status.wait_for(|raft| raft.suspended.is_some()).await.map(|raft| raft.suspended);
         let Ok(Some(reason)) = suspended else { return };
         match rejoin(&node, reason).await {
             Ok(()) => {

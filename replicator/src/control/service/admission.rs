@@ -59,9 +59,9 @@ impl ControlService {
     pub(super) async fn measure(&self, snapshot: SnapshotId) -> Option<Data> {
         let state = self.0.meta.state();
         let record =
-            state.snapshots.get(&snapshot).filter(|it| it.state == SnapshotState::Ready)?;
+            state.snapshots.get(&snapshot).filter(|record| record.state == SnapshotState::Ready)?;
         let held = self.0.heartbeats.with_targets(&state, |targets| {
-            readable_replicas(&state, record).filter_map(|it| targets.allocated(it)).max()
+            readable_replicas(&state, record).filter_map(|replica| targets.allocated(replica)).max()
         });
         let listed = async {
             let mut reader = SnapshotReader::new(&self.0, snapshot);
@@ -69,7 +69,8 @@ impl ControlService {
             let mut page = Some(0);
             while let Some(first) = page {
                 let (regions, next) = reader.regions(None, first).await.ok()?;
-                (bytes, page) = (bytes + regions.len() as u64 * REGION, next);
+                bytes += regions.len() as u64 * REGION;
+                page = next;
             }
             Some(bytes)
         };

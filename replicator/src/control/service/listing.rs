@@ -50,21 +50,23 @@ impl ControlService {
             ..self.volume(state, record)
         };
         if view == ClusterView::Full {
-            let deleted = state.volumes.values().filter(|it| !is_shown(it)).map(&mut convert);
-            let detached = |it| api::Volume { state: api::VolumeState::Detached.into(), ..it };
+            let deleted =
+                state.volumes.values().filter(|volume| !is_shown(volume)).map(&mut convert);
+            let detached =
+                |volume| api::Volume { state: api::VolumeState::Detached.into(), ..volume };
             response.deleted_volumes = deleted.map(detached).collect();
         }
         let volumes = match selected {
             Some(ids) => ids.iter().filter_map(shown).map(convert).collect(),
             None => state.volumes.values().filter(is_shown).map(convert).collect(),
         };
-        let backups = (view != ClusterView::Changes).then(|| backup_summary(state));
         if view != ClusterView::Changes {
+            response.backups = Some(backup_summary(state));
             let stalled = heartbeats.stalled_jobs(state).into_iter();
             response.stalled_jobs =
                 stalled.filter_map(|job| job_reports::describe(state, job)).collect();
         }
-        api::GetClusterResponse { volumes, backups, ..response }
+        api::GetClusterResponse { volumes, ..response }
     }
 
     /// The volumes whose description may have changed; `None` if any may have.
@@ -81,7 +83,7 @@ impl ControlService {
         // No index leads from a removed node to the volumes that were fenced off it.
         let changes = state
             .changes_since(since.applied)
-            .filter(|it| it.nodes.iter().all(|node| state.nodes.contains_key(node)))?;
+            .filter(|changes| changes.nodes.iter().all(|node| state.nodes.contains_key(node)))?;
         let mut ids = state.affected_by(changes);
         let heartbeats = &self.0.heartbeats;
         ids.extend(since.impaired.iter().filter_map(|id| id.parse::<VolumeId>().ok()));
@@ -98,7 +100,7 @@ impl ControlService {
 fn backup_summary(state: &State) -> api::BackupSummary {
     let now = hostio::clock::unix_time().as_millis() as u64;
     let mut summary = api::BackupSummary::default();
-    for volume in state.volumes.values().filter(|it| it.lifecycle == Lifecycle::Live) {
+    for volume in state.volumes.values().filter(|volume| volume.lifecycle == Lifecycle::Live) {
         let name = || if volume.claim.is_empty() { &volume.name } else { &volume.claim }.clone();
         let add = |count: &mut u64, names: &mut Vec<String>| {
             *count += 1;
@@ -117,7 +119,8 @@ fn backup_summary(state: &State) -> api::BackupSummary {
         if client::backup::is_after(last_unix_ms, now) {
             add(&mut summary.misdated_count, &mut summary.misdated);
         } else if summary.oldest.is_empty() || last_unix_ms < summary.oldest_unix_ms {
-            (summary.oldest, summary.oldest_unix_ms) = (name(), last_unix_ms);
+            summary.oldest = name();
+            summary.oldest_unix_ms = last_unix_ms;
         }
         summary.backed_up_count += 1;
     }

@@ -110,9 +110,9 @@ impl ControlService {
                 .map(|leader| leader.control_address.clone())
                 .unwrap_or_default(),
             ready: raft.leader.is_some() && registered,
-            pool_bytes: total(&pools, |it| it.bytes),
-            pool_free_bytes: total(&pools, |it| it.free_bytes),
-            pool_reserve_bytes: total(&pools, |it| it.reserve_bytes),
+            pool_bytes: total(&pools, |pool| pool.bytes),
+            pool_free_bytes: total(&pools, |pool| pool.free_bytes),
+            pool_reserve_bytes: total(&pools, |pool| pool.reserve_bytes),
             pools,
             attachments,
             tasks,

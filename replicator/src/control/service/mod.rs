@@ -62,7 +62,9 @@ impl ControlService {
         let attached = record.attachment.attached_node();
         let failed = attached.is_some_and(|node| self.0.heartbeats.has_failed(node, record.volume));
         let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
-        let full = in_sync.filter(|it| self.0.heartbeats.is_full(it.location())).map(|it| it.node);
+        let full = in_sync
+            .filter(|replica| self.0.heartbeats.is_full(replica.location()))
+            .map(|replica| replica.node);
         let full_nodes = full.map(|node| convert::node_name(state, node)).collect();
         Volume { full_nodes, ..convert::volume(state, record, failed) }
     }

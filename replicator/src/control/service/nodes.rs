@@ -123,7 +123,9 @@ impl ControlService {
         let mut state = (*self.0.meta.state()).clone();
         let abandon = Command::AbandonReplicas { node: id };
         let mut preparations = policy::fence::for_removal(&state, id);
-        preparations.extend(request.abandon_replicas.then(|| abandon.clone()));
+        if request.abandon_replicas {
+            preparations.push(abandon.clone());
+        }
         for command in &preparations {
             // Try it on a copy, so that all checks pass before anything changes.
             state.apply(0, 0, 0, command).outcome.map_err(CommandError::Refused)?;
@@ -153,10 +155,11 @@ impl ControlService {
             ))));
         }
         let up = |node: &&NodeId| {
-            **node != id && state.nodes.get(*node).is_some_and(|it| it.status == NodeStatus::Up)
+            **node != id
+                && state.nodes.get(*node).is_some_and(|record| record.status == NodeStatus::Up)
         };
         let only_voter = state.membership.voters.iter().eq([&id]);
-        let successor = state.membership.learners.iter().find(up).filter(|_| only_voter);
+        let successor = if only_voter { state.membership.learners.iter().find(up) } else { None };
         if only_voter && successor.is_none() {
             return Err(Status::failed_precondition(format!(
                 "node {id} is the only node that is up; add or start another first"
@@ -261,8 +264,10 @@ fn check_administrator(state: &State, caller: &Caller, what: &str) -> Result<(),
 
 /// Whether all that still uses `node` will end by itself, as it does right after a drain.
 fn is_cleaning_up(state: &State, node: NodeId) -> bool {
-    let deleting = state.replicas_on(node).map(|(_, it)| it.state == ReplicaState::Deleting);
-    let transient: Vec<bool> =
-        state.attached_to(node).map(|it| it.internal).chain(deleting).collect();
-    !state.is_down(node) && !transient.is_empty() && !transient.contains(&false)
+    let is_used =
+        state.attached_to(node).next().is_some() || state.replicas_on(node).next().is_some();
+    let all_internal = state.attached_to(node).all(|volume| volume.internal);
+    let all_deleting =
+        state.replicas_on(node).all(|(_, replica)| replica.state == ReplicaState::Deleting);
+    !state.is_down(node) && is_used && all_internal && all_deleting
 }

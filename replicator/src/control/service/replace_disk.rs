@@ -53,15 +53,23 @@ async fn choose(node: &Node, device: &str) -> Result<Arc<Disk>, Status> {
     let name = &node.config.name;
     let all = node.disks.all();
     let meant: Vec<_> = match device {
-        "" => all.iter().filter(|it| all.len() == 1 || it.open_pool().is_none()).cloned().collect(),
+        "" => all
+            .iter()
+            .filter(|disk| all.len() == 1 || disk.open_pool().is_none())
+            .cloned()
+            .collect(),
         path => node.disks.first_at(path.as_ref()).await.into_iter().collect(),
     };
     let paths = all.iter().map(|disk| disk.path()).collect::<Vec<_>>().join(", ");
-    Err(Status::failed_precondition(match meant.as_slice() {
-        [disk] => return Ok(Arc::clone(disk)),
-        _ if all.is_empty() => format!("{name} has no pool; add one with `holdfast pool add`"),
-        _ => format!("name the disk of {name} that is to be replaced; accepted: {paths}"),
-    }))
+    if let [disk] = meant.as_slice() {
+        return Ok(Arc::clone(disk));
+    }
+    let message = if all.is_empty() {
+        format!("{name} has no pool; add one with `holdfast pool add`")
+    } else {
+        format!("name the disk of {name} that is to be replaced; accepted: {paths}")
+    };
+    Err(Status::failed_precondition(message))
 }
 
 /// Looks at the device as it is now. Returns the id of the old pool if the device is blank.
@@ -96,18 +104,26 @@ fn consequences(node: &Node, disk: &Disk, old: PoolId) -> ReplaceDiskResponse {
     let mut response = ReplaceDiskResponse { device: disk.path(), ..Default::default() };
     let state = node.meta.state();
     for (volume, here) in state.replicas_in(node.location(old)) {
-        let other = |r: &&Replica| r.pool != here.pool && r.state != ReplicaState::Creating;
-        let mut others = volume.replicas.values().filter(other).peekable();
-        let in_sync =
-            |r: &Replica| r.state == ReplicaState::Ready && volume.isr.contains(&r.replica);
+        if here.state == ReplicaState::Deleting {
+            continue;
+        }
+        // A replica that is still being created has no data to offer.
+        let survives = |replica: &&Replica| {
+            replica.pool != here.pool && replica.state != ReplicaState::Creating
+        };
+        let mut others = volume.replicas.values().filter(survives).peekable();
+        let in_sync = |replica: &Replica| {
+            replica.state == ReplicaState::Ready && volume.isr.contains(&replica.replica)
+        };
         match volume.lifecycle {
-            _ if here.state == ReplicaState::Deleting => {}
             Lifecycle::Deleting | Lifecycle::Creating => {}
             Lifecycle::SnapshotsOnly => {
-                let last = state
-                    .snapshots_of(volume.volume)
-                    .filter(|s| s.is_visible() && s.replicas.iter().eq([&here.replica]));
-                response.lost.extend(last.map(|snapshot| format!("snapshot {}", snapshot.name)));
+                for snapshot in state.snapshots_of(volume.volume) {
+                    let is_only_here = snapshot.replicas.iter().eq([&here.replica]);
+                    if snapshot.is_visible() && is_only_here {
+                        response.lost.push(format!("snapshot {}", snapshot.name));
+                    }
+                }
             }
             _ if others.peek().is_none() => response.lost.push(volume.name.clone()),
             _ if others.any(in_sync) => response.rebuilt.push(volume.name.clone()),

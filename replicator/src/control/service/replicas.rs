@@ -23,7 +23,8 @@ impl ControlService {
         let volume = validate::volume_id(&request.volume_id)?;
         let repl = request.repl.map(validate::repl).transpose()?;
         let class = request.priority_io.as_deref().map(validate::pool_class).transpose()?;
-        let allowed = request.allowed.map(|it| validate::segments(it.segments)).transpose()?;
+        let allowed =
+            request.allowed.map(|topology| validate::segments(topology.segments)).transpose()?;
         let limit = |field, limit: Option<u64>, accepted| {
             limit.map(|limit| validate::limit(field, limit, accepted)).transpose()
         };
@@ -31,7 +32,8 @@ impl ControlService {
         let bandwidth = limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?;
         let io_timeout =
             limit("io_timeout_seconds", request.io_timeout_seconds, types::IO_TIMEOUT_SECONDS)?;
-        if (repl, class) != (None, None) {
+        let changes_placement = repl.is_some() || class.is_some();
+        if changes_placement {
             self.await_reports().await?;
         }
         let _admission = self.begin_admission().await;
@@ -73,7 +75,7 @@ impl ControlService {
             self.0.proposer.propose(restrict, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
         }
-        if (repl, class) != (None, None) {
+        if changes_placement {
             let modify = Command::ModifyVolume { volume, modified, repl, class };
             self.0.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.meta.state(), volume)?.modified;
@@ -89,7 +91,11 @@ impl ControlService {
             }
         }
         let write_through = request.write_through;
-        if (iops, bandwidth, io_timeout, write_through) != (None, None, None, None) {
+        let changes_limits = iops.is_some()
+            || bandwidth.is_some()
+            || io_timeout.is_some()
+            || write_through.is_some();
+        if changes_limits {
             let limit = Command::LimitVolume {
                 volume,
                 modified,
@@ -205,8 +211,8 @@ fn check_topology(state: &State, constraints: &Constraints, repl: u32) -> Result
 
 /// Refuses a move out of the preferred pool class, because the leader would undo it.
 fn check_class(state: &State, record: &Volume, from: Location, to: Location) -> Result<(), Status> {
-    let [before, after] = [from, to].map(|at| has_class(state, at, record.class));
-    if after || !before || record.pinned {
+    let leaves_class = has_class(state, from, record.class) && !has_class(state, to, record.class);
+    if !leaves_class || record.pinned {
         return Ok(());
     }
     Err(Status::resource_exhausted(ErrorCode::InsufficientNodes.tag(format!(

@@ -27,22 +27,20 @@ impl ControlService {
         let undo =
             begun.await.unwrap_or_else(|_| Err(Status::internal("the call ended unexpectedly")))?;
         let state = self
-            .until(volume, |record| record.is_none_or(|it| it.reverting_to() != Some(to)))
+            .until(volume, |record| record.is_none_or(|record| record.reverting_to() != Some(to)))
             .await?;
         if let Err(error) = catalog::sync_pools_of(&self.0, volume).await {
             tracing::warn!(%undo, %error, "no pool has recorded the end of the revert yet");
         }
         let revert = state.volumes.get(&volume).and_then(|record| record.revert);
-        let kept = state
-            .snapshots
-            .get(&undo)
-            .filter(|_| revert.is_some_and(|it| it.done.is_some() && it.undo == undo));
-        kept.map(|record| convert::snapshot(&state, record)).ok_or_else(|| {
-            let why = format!(
-                "volume {volume} was deleted, salvaged or reverted again meanwhile; see its events"
-            );
-            Status::failed_precondition(ErrorCode::ConcurrentOperation.tag(why))
-        })
+        let is_done = revert.is_some_and(|revert| revert.done.is_some() && revert.undo == undo);
+        if is_done && let Some(record) = state.snapshots.get(&undo) {
+            return Ok(convert::snapshot(&state, record));
+        }
+        let why = format!(
+            "volume {volume} was deleted, salvaged or reverted again meanwhile; see its events"
+        );
+        Err(Status::failed_precondition(ErrorCode::ConcurrentOperation.tag(why)))
     }
 
     /// Takes the snapshot `undo_name` and records the revert, unless an earlier call has.
@@ -54,13 +52,16 @@ impl ControlService {
     ) -> Result<SnapshotId, Status> {
         let _naming = self.0.snapshots.begin(undo_name)?;
         let state = self.leader_state().await?;
-        let named = state.snapshot_by_name(undo_name).map(|it| it.snapshot);
-        // Once a user has had the volume, the same arguments ask for another revert.
-        let earlier = state.volumes.get(&volume).and_then(|record| {
-            record.revert.filter(|it| it.done.is_none_or(|epoch| epoch == record.last_written))
-        });
-        if let Some(earlier) = earlier.filter(|it| it.to == to && Some(it.undo) == named) {
-            return Ok(earlier.undo);
+        let named = state.snapshot_by_name(undo_name).map(|record| record.snapshot);
+        if let Some(record) = state.volumes.get(&volume)
+            && let Some(earlier) = record.revert
+        {
+            let has_same_arguments = earlier.to == to && Some(earlier.undo) == named;
+            // Once a user has had the volume, the same arguments ask for another revert.
+            let is_unused_since = earlier.done.is_none_or(|epoch| epoch == record.last_written);
+            if has_same_arguments && is_unused_since {
+                return Ok(earlier.undo);
+            }
         }
         let last_written = match state.check_revert(volume, to, undo_name) {
             Ok(record) => record.last_written,

@@ -70,8 +70,10 @@ impl Snapshots for ControlService {
         // The base is in an earlier group. It must be of the same volume, and none of its data are returned.
         caller.check_snapshot(record)?;
         let &Snapshot { snapshot, volume, size, .. } = record;
-        let base =
-            (!base_snapshot_id.is_empty()).then(|| ready(&state, &base_snapshot_id)).transpose()?;
+        let base = match base_snapshot_id.as_str() {
+            "" => None,
+            id => Some(ready(&state, id)?),
+        };
         if base.is_some_and(|base| base.volume != volume) {
             let accepted = format!("a snapshot of the same volume, {volume}");
             return Err(invalid("base_snapshot_id", base_snapshot_id, &accepted));
@@ -83,7 +85,7 @@ impl Snapshots for ControlService {
         }
         let mut reader = SnapshotReader::new(&self.0, snapshot);
         let (regions, next) =
-            reader.regions(base.map(|it| it.snapshot), (offset / REGION) as u32).await?;
+            reader.regions(base.map(|base| base.snapshot), (offset / REGION) as u32).await?;
         let range = |run: &[u32]| ByteRange {
             offset: u64::from(run[0]) * REGION,
             length: run.len() as u64 * REGION,
@@ -105,7 +107,10 @@ impl ControlService {
         let _naming = self.0.snapshots.begin(name)?;
         let state = self.leader_state().await?;
         let group = match state.group_by_name(name) {
-            Some(group) => check_same(&state, group, name, volumes).map(|()| group)?,
+            Some(group) => {
+                check_same(&state, group, name, volumes)?;
+                group
+            }
             None => {
                 for volume in volumes {
                     check_member(&state, *volume)?;
@@ -147,9 +152,12 @@ fn sorted_members(ids: &[String]) -> Result<Vec<VolumeId>, Status> {
 
 /// Finds the predictable failures of a member before the other volumes are disturbed.
 fn check_member(state: &State, volume: VolumeId) -> Result<(), Status> {
-    let record = state.volumes.get(&volume).filter(|it| !it.is_deleted());
+    let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
     let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
-    attached_node_is_down(state, record).map_or(Ok(()), |message| Err(Status::unavailable(message)))
+    if let Some(message) = attached_node_is_down(state, record) {
+        return Err(Status::unavailable(message));
+    }
+    Ok(())
 }
 
 /// ALREADY_EXISTS unless `group` consists of snapshots of the sorted `volumes`.
@@ -159,7 +167,7 @@ fn check_same(
     name: &str,
     volumes: &[VolumeId],
 ) -> Result<(), Status> {
-    let mut found: Vec<_> = state.group_members(group).map(|it| it.volume).collect();
+    let mut found: Vec<_> = state.group_members(group).map(|member| member.volume).collect();
     found.sort_unstable();
     if found == volumes {
         return Ok(());
@@ -177,7 +185,7 @@ fn check_same(
 fn describe(state: &State, id: GroupSnapshotId) -> Option<GroupSnapshot> {
     let group = state.group_members(id).next()?.group.as_ref()?;
     let snapshots: Vec<_> =
-        state.group_members(id).map(|it| convert::snapshot(state, it)).collect();
+        state.group_members(id).map(|member| convert::snapshot(state, member)).collect();
     let complete = snapshots.len() == group.members;
     Some(GroupSnapshot { group_id: id.to_string(), name: group.name.clone(), snapshots, complete })
 }
@@ -187,6 +195,6 @@ pub(super) fn ready<'s>(state: &'s State, id: &str) -> Result<&'s Snapshot, Stat
     let record = state
         .snapshots
         .get(&snapshot)
-        .filter(|it| it.is_visible() && it.state == SnapshotState::Ready);
+        .filter(|record| record.is_visible() && record.state == SnapshotState::Ready);
     record.ok_or_else(|| refused_status(&Refused::NoSnapshot { snapshot }))
 }

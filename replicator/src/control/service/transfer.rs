@@ -55,7 +55,7 @@ impl Transfer for ControlService {
         Ok(Response::new(DescribeSnapshotResponse {
             cluster_id: self.0.config.cluster.to_string(),
             snapshot: Some(convert::snapshot(&state, snapshot)),
-            volume: state.volumes.get(&snapshot.volume).map(|it| self.volume(&state, it)),
+            volume: state.volumes.get(&snapshot.volume).map(|record| self.volume(&state, record)),
             wrapped_key: state
                 .keys
                 .get(&snapshot.volume)
@@ -76,7 +76,7 @@ impl Transfer for ControlService {
         let record = ready(&state, &snapshot_id)?;
         caller.check_snapshot(record)?;
         let &Snapshot { snapshot, size, .. } = record;
-        if let Some(beyond) = regions.iter().find(|it| u64::from(**it) >= size / REGION) {
+        if let Some(beyond) = regions.iter().find(|region| u64::from(**region) >= size / REGION) {
             return Err(invalid("regions", beyond, &format!("less than {}", size / REGION)));
         }
         let (chunks, stream) = mpsc::channel(READ_AHEAD);
@@ -374,7 +374,7 @@ fn restored(
     }
     let backup = u64::from_str_radix(&begin.backup, 16)
         .map_err(|_| invalid("backup", &begin.backup, "16 hexadecimal digits"))?;
-    let reached = record.restore.map_or(0, |it| it.offset);
+    let reached = record.restore.map_or(0, |restore| restore.offset);
     if begin.offset > reached {
         return Err(invalid("offset", begin.offset, &format!("at most {reached}")));
     }

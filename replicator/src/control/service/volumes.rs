@@ -61,7 +61,8 @@ impl ControlService {
             }
         };
         // From here on the volume references the snapshot, and reserves its space.
-        drop((own, admission));
+        drop(own);
+        drop(admission);
         let wanted =
             if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
         let created = self.until(volume, |record| {
@@ -133,7 +134,7 @@ impl ControlService {
             let shares = |at: &Location| state.clone_source(snapshot, *at).is_some();
             if self
                 .choose_nodes(&state, spec, Some(source), None)
-                .is_ok_and(|it| it.iter().all(shares))
+                .is_ok_and(|locations| locations.iter().all(shares))
             {
                 return Ok(None);
             }
@@ -174,10 +175,13 @@ impl ControlService {
             return self.place(state, request, data);
         };
         // The command refuses a snapshot that is not ready.
-        let ready = state.snapshots.get(&snapshot).filter(|it| it.state == SnapshotState::Ready);
+        let ready =
+            state.snapshots.get(&snapshot).filter(|record| record.state == SnapshotState::Ready);
         let Some(snapshot) = ready else { return Ok(Vec::new()) };
-        let placed =
-            self.0.heartbeats.with_targets(state, |it| it.place_clone(request, snapshot, data));
+        let placed = self
+            .0
+            .heartbeats
+            .with_targets(state, |targets| targets.place_clone(request, snapshot, data));
         placed.map_err(|refusal| placement_status(&refusal))
     }
 
@@ -216,9 +220,11 @@ impl ControlService {
         self.delete_and_free(volume, false).await?;
         // The bases of its next backups would keep all its data.
         let state = self.0.meta.state();
-        let groups = state.snapshots_of(volume).filter_map(|it| it.group.as_ref());
+        let groups = state.snapshots_of(volume).filter_map(|snapshot| snapshot.group.as_ref());
         let bases = Vec::from_iter(
-            groups.filter(|it| it.name.starts_with(client::backup::BASE_PREFIX)).map(|it| it.id),
+            groups
+                .filter(|group| group.name.starts_with(client::backup::BASE_PREFIX))
+                .map(|group| group.id),
         );
         for group in bases {
             self.0.proposer.propose(Command::DeleteGroup { group }, COMMAND_TIMEOUT).await?;

@@ -43,7 +43,8 @@ pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
         return ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}"));
     };
     let small = |replica: &Replica| record.isr.contains(&replica.replica) && replica.size < size;
-    let down = record.replicas.values().any(|it| small(it) && state.is_unavailable(it));
+    let down =
+        record.replicas.values().any(|replica| small(replica) && state.is_unavailable(replica));
     let small = named(state, on(record, small));
     let then = if down {
         "; it expands automatically when that node is back, or its replica has been rebuilt on another node"

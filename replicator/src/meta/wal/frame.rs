@@ -95,9 +95,12 @@ impl Header {
             return None;
         }
         let length = u32::from_le_bytes(number(bytes, 8)?) as usize;
+        if length > MAX_PAYLOAD {
+            return None;
+        }
         Some(Self {
             kind: Kind::from_byte(bytes[4])?,
-            length: (length <= MAX_PAYLOAD).then_some(length)?,
+            length,
             sequence: u64::from_le_bytes(number(bytes, 12)?),
             crc: u32::from_le_bytes(number(bytes, 20)?),
         })

@@ -106,8 +106,12 @@ pub fn probe(endpoint: &str) -> Result<(), PluginError> {
     let ask = async {
         let connected = IdentityClient::connect(endpoint.to_owned()).await;
         let mut plugin = connected.map_err(|error| format!("{endpoint}: {error}"))?;
-        let answer = plugin.probe(ProbeRequest {}).await.map_err(|it| it.message().to_owned())?;
-        (answer.into_inner().ready == Some(true)).then_some(()).ok_or_else(|| "see its log".into())
+        let answer =
+            plugin.probe(ProbeRequest {}).await.map_err(|status| status.message().to_owned())?;
+        if answer.into_inner().ready != Some(true) {
+            return Err("see its log".to_owned());
+        }
+        Ok(())
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let answer = runtime

@@ -27,7 +27,7 @@ impl SyncWithin {
     /// INVALID_ARGUMENT.
     pub fn parse(field: &str, text: &str) -> Result<Self, RequestError> {
         let digits = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        let seconds = digits.then(|| text.parse().ok()).flatten();
+        let seconds = if digits { text.parse().ok() } else { None };
         match seconds.filter(|seconds| *seconds <= MAX_SECONDS) {
             Some(0) => Ok(Self(None)),
             Some(seconds) => Ok(Self(Some(Duration::from_secs(seconds)))),

@@ -42,7 +42,7 @@ pub async fn get(
     client: &Client,
     request: &GetCapacityRequest,
 ) -> Result<GetCapacityResponse, Status> {
-    let answer = |(available, maximum): (i64, i64), minimum: u64| GetCapacityResponse {
+    let answer = |available: i64, maximum: i64, minimum: u64| GetCapacityResponse {
         available_capacity: available,
         maximum_volume_size: Some(maximum),
         minimum_volume_size: Some(to_wire(minimum)),
@@ -50,29 +50,35 @@ pub async fn get(
     let spec = parse(request);
     let Some(segment) = request.accessible_topology.as_ref().and_then(topology::segment) else {
         let (class, minimum) = spec?;
-        return Ok(answer(capacity(client, &class, 0).await?, minimum));
+        let (available, maximum) = capacity(client, &class, 0).await?;
+        return Ok(answer(available, maximum, minimum));
     };
     let cluster = client.get_cluster().await.map_err(|e| from_client(&e))?;
     let nodes = topology::nodes([&segment], &cluster.nodes);
     // A volume cannot be used on a node outside the cluster.
     if nodes.is_empty() {
-        return Ok(answer((0, 0), VOLUME_UNIT));
+        return Ok(answer(0, 0, VOLUME_UNIT));
     }
     let any = to_wire(MAX_VOLUME);
-    let Ok((class, minimum)) = spec else { return Ok(answer((0, any), VOLUME_UNIT)) };
+    let Ok((class, minimum)) = spec else { return Ok(answer(0, any, VOLUME_UNIT)) };
     if class.placement == Placement::Anywhere {
         let (available, _) = capacity(client, &class, 0).await?;
-        return Ok(answer((available, any), minimum));
+        return Ok(answer(available, any, minimum));
     }
     // For several nodes, report the best one. Their sum would depend on where the other replicas
     // go.
-    let mut best = (0, 0);
+    let mut best_available = 0;
+    let mut best_maximum = 0;
     for node in nodes {
         let (available, maximum) = capacity(client, &class, node).await?;
-        best = (best.0.max(available), best.1.max(maximum));
+        best_available = available.max(best_available);
+        best_maximum = maximum.max(best_maximum);
     }
-    if best.1 == 0 && capacity(client, &class, 0).await?.1 == 0 {
-        best.1 = any;
+    if best_maximum == 0 {
+        let (_, maximum_anywhere) = capacity(client, &class, 0).await?;
+        if maximum_anywhere == 0 {
+            best_maximum = any;
+        }
     }
-    Ok(answer(best, minimum))
+    Ok(answer(best_available, best_maximum, minimum))
 }

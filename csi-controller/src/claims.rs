@@ -87,15 +87,22 @@ pub(crate) fn check_encryption(claim: &NewClaim, encrypted: bool) -> Result<(), 
 /// The reason and text of an Event about the tuning hints in `spec`, if it has any.
 pub(crate) fn ignored_parameters(spec: &Spec) -> Option<(&'static str, String)> {
     let keys = spec.parameters.ignored.join(", ");
+    if keys.is_empty() {
+        return None;
+    }
     let text = format!("These StorageClass parameters have no effect in Holdfast: {keys}");
-    (!keys.is_empty()).then_some(("ParametersIgnored", text))
+    Some(("ParametersIgnored", text))
 }
 
-/// The same about replicas in pools of another class than the preferred one.
+/// The reason and text of an Event, if `volume` has replicas outside its preferred class of pools.
 pub(crate) fn other_class(volume: &Volume, nodes: &[Node]) -> Option<(&'static str, String)> {
-    let class = Some(&volume.priority_io).filter(|class| !class.is_empty())?;
+    let class = &volume.priority_io;
+    if class.is_empty() {
+        return None;
+    }
     let other = |pool: &Pool| {
-        pool.priority_io != *class && volume.replicas.iter().any(|it| it.pool_id == pool.pool_id)
+        pool.priority_io != *class
+            && volume.replicas.iter().any(|replica| replica.pool_id == pool.pool_id)
     };
     let others: Vec<_> = nodes
         .iter()
@@ -103,6 +110,9 @@ pub(crate) fn other_class(volume: &Volume, nodes: &[Node]) -> Option<(&'static s
         .map(|node| node.name.as_str())
         .collect();
     let others = others.join(", ");
+    if others.is_empty() {
+        return None;
+    }
     let text = format!("The volume prefers pools of class {class}, but uses others on {others}");
-    (!others.is_empty()).then_some(("PoolClassUnavailable", text))
+    Some(("PoolClassUnavailable", text))
 }

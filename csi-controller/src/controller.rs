@@ -46,7 +46,8 @@ pub(crate) type Answer<T> = Result<Response<T>, Status>;
 
 /// A clone of `client` whose timeout ends before the deadline of `request`.
 pub(crate) fn client_for<T>(client: &Client, request: &Request<T>) -> Client {
-    client.with_deadline(client::time_to_respond(request).map_or(DEADLINE, |it| it.min(DEADLINE)))
+    let time_left = client::time_to_respond(request).unwrap_or(DEADLINE);
+    client.with_deadline(time_left.min(DEADLINE))
 }
 
 /// Implements the CSI Controller service on top of the control API.
@@ -167,7 +168,7 @@ impl ControllerService {
         let nodes = self.client.get_cluster().await.map_err(|e| from_client(&e))?.nodes;
         let pinned = spec.parameters.placement == Placement::Local;
         let awaits_restore =
-            claim.is_some_and(|it| it.annotations.contains_key(RESTORE_ANNOTATION));
+            claim.is_some_and(|claim| claim.annotations.contains_key(RESTORE_ANNOTATION));
         let request = api::CreateVolumeRequest {
             preferred_nodes: spec.topology.near(claim, &nodes, pinned),
             allowed: spec.topology.allowed(claim, &nodes, spec.parameters.repl),
@@ -202,7 +203,9 @@ impl ControllerService {
     async fn notify(&self, claim: Option<&NewClaim>, event: Option<(&'static str, String)>) {
         let Some((reason, text)) = event else { return };
         tracing::info!(reason, text);
-        if let Some((claims, claim)) = self.claims.as_ref().zip(claim) {
+        if let Some(claims) = &self.claims
+            && let Some(claim) = claim
+        {
             claims.notify(claim, reason, text).await;
         }
     }
@@ -508,8 +511,11 @@ impl Controller for ControllerService {
     ) -> Answer<ControllerGetVolumeResponse> {
         self.check_alpha("ControllerGetVolume")?;
         let volume = self.for_request(&request).volume(&request.get_ref().volume_id).await?;
-        let node = Some(volume.attached_node_name.clone()).filter(|name| !name.is_empty());
-        let status = VolumeStatus { published_node_ids: node.into_iter().collect() };
+        let mut published_node_ids = Vec::new();
+        if !volume.attached_node_name.is_empty() {
+            published_node_ids.push(volume.attached_node_name.clone());
+        }
+        let status = VolumeStatus { published_node_ids };
         let volume = Some(to_csi(&volume));
         Ok(Response::new(ControllerGetVolumeResponse { volume, status: Some(status) }))
     }

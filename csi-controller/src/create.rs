@@ -62,6 +62,13 @@ impl Spec {
         fs_type: &str,
         awaits_restore: bool,
     ) -> api::CreateVolumeRequest {
+        let source = match self.source {
+            Some(source) => Some(source.to_api()),
+            None if awaits_restore => {
+                Some(api::create_volume_request::Source::SourceBackupBytes(0))
+            }
+            None => None,
+        };
         api::CreateVolumeRequest {
             name: self.name.clone(),
             size_bytes,
@@ -73,11 +80,7 @@ impl Spec {
             group: self.parameters.group.clone(),
             group_exclusive: self.parameters.group_exclusive,
             placement: self.parameters.placement.api_name().to_owned(),
-            source: self
-                .source
-                .map(Source::to_api)
-                .or(awaits_restore
-                    .then_some(api::create_volume_request::Source::SourceBackupBytes(0))),
+            source,
             requested_bytes: self.required,
             claim: self.claim.clone(),
             encrypted: self.parameters.encrypted,

@@ -95,7 +95,7 @@ async fn find(client: &Client, id: &str, listed: &[String]) -> Result<api::Group
     id.parse::<GroupSnapshotId>()
         .map_err(|error| Status::not_found(types::ErrorCode::NotFound.tag(error)))?;
     let group = client.find_group_snapshot(id).await.map_err(|e| from_client(&e))?;
-    let members: BTreeSet<_> = group.snapshots.iter().map(|it| &it.snapshot_id).collect();
+    let members: BTreeSet<_> = group.snapshots.iter().map(|member| &member.snapshot_id).collect();
     let expected = BTreeSet::from_iter(listed);
     // The caller does not know of a lost member, and must still be able to delete the others.
     if listed.is_empty() || members == expected || (!group.complete && members.is_subset(&expected))
@@ -110,7 +110,7 @@ fn to_csi(group: api::GroupSnapshot) -> VolumeGroupSnapshot {
     let snapshots: Vec<_> = group.snapshots.iter().map(snapshots::to_csi).collect();
     VolumeGroupSnapshot {
         group_snapshot_id: group.group_id,
-        creation_time: snapshots.first().and_then(|it| it.creation_time),
+        creation_time: snapshots.first().and_then(|first| first.creation_time),
         snapshots,
         ready_to_use: group.complete,
     }

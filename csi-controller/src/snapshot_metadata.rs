@@ -56,7 +56,7 @@ impl MetadataService {
         let pages =
             stream::try_unfold((self.0.clone(), Some(offset)), move |(client, next)| async move {
                 let Some(offset) = next else { return Ok::<_, Status>(None) };
-                let base_snapshot_id = base.map(|it| it.to_string()).unwrap_or_default();
+                let base_snapshot_id = base.map(|id| id.to_string()).unwrap_or_default();
                 let request = ListRangesRequest {
                     snapshot_id: snapshot.to_string(),
                     base_snapshot_id,
@@ -72,9 +72,9 @@ impl MetadataService {
 }
 
 fn messages(page: &ListRangesResponse, limit: usize) -> Vec<GetMetadataDeltaResponse> {
-    let block = |it: &ByteRange| BlockMetadata {
-        byte_offset: to_wire(it.offset),
-        size_bytes: to_wire(it.length),
+    let block = |range: &ByteRange| BlockMetadata {
+        byte_offset: to_wire(range.offset),
+        size_bytes: to_wire(range.length),
     };
     let message = |ranges: &[ByteRange]| GetMetadataDeltaResponse {
         block_metadata_type: BlockMetadataType::VariableLength.into(),
@@ -97,10 +97,10 @@ impl SnapshotMetadata for MetadataService {
         let request = request.into_inner();
         let snapshot = snapshot_id_in("snapshot_id", &request.snapshot_id)?;
         let ranges = self.ranges(snapshot, None, request.starting_offset, request.max_results)?;
-        Ok(Response::new(Box::pin(ranges.map_ok(|it| GetMetadataAllocatedResponse {
-            block_metadata_type: it.block_metadata_type,
-            volume_capacity_bytes: it.volume_capacity_bytes,
-            block_metadata: it.block_metadata,
+        Ok(Response::new(Box::pin(ranges.map_ok(|delta| GetMetadataAllocatedResponse {
+            block_metadata_type: delta.block_metadata_type,
+            volume_capacity_bytes: delta.volume_capacity_bytes,
+            block_metadata: delta.block_metadata,
         }))))
     }
 

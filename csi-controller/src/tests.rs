@@ -592,7 +592,8 @@ async fn limits_of_either_class_are_set_before_the_first_attach() {
     {
         let mut state = f.fake.control.state();
         let volume = state.volumes.get_mut(&id).unwrap();
-        (volume.epoch, volume.iops_limit) = (1, 100);
+        volume.epoch = 1;
+        volume.iops_limit = 100;
     }
     f.create(request("pvc-2")).await.unwrap();
     assert_eq!(limits(&id).0, 100, "changed since");

@@ -221,7 +221,10 @@ fn has_marker(volume: VolumeId, device: &Path) -> Result<bool, Error> {
 pub async fn mark(volume: VolumeId, device: &Path, bounded: &Bounded) -> Result<(), Error> {
     rewrite(device, bounded, move |file, size| {
         let block = marker(volume);
-        marker_offsets(size).try_for_each(|at| file.write_all_at(&block, at))
+        for at in marker_offsets(size) {
+            file.write_all_at(&block, at)?;
+        }
+        Ok(())
     })
     .await
 }
@@ -236,8 +239,10 @@ pub async fn unmark(volume: VolumeId, device: &Path, bounded: &Bounded) -> Resul
         // The output of mkfs must be durable before the markers are removed.
         file.sync_all()?;
         let zeros = vec![0; usize::try_from(BLOCK).unwrap_or_default()];
-        let found = markers_found(file, size, volume)?;
-        found.into_iter().try_for_each(|at| file.write_all_at(&zeros, at))
+        for at in markers_found(file, size, volume)? {
+            file.write_all_at(&zeros, at)?;
+        }
+        Ok(())
     })
     .await
 }

@@ -116,7 +116,9 @@ impl NodeService {
             {
                 known.insert(one.point.clone(), volume);
             }
-            ours.extend(known.get(&one.point).map(|volume| (*volume, one)));
+            if let Some(volume) = known.get(&one.point) {
+                ours.push((*volume, one));
+            }
         }
         if ours.is_empty() {
             return Some(Dead::new());

@@ -183,10 +183,10 @@ impl NodeService {
     /// mount and unmount.
     async fn expand_unmounted(&self, mounting: &Mounting<'_>) -> Result<(), Error> {
         let found = mounting.superblock(&self.bounded).await?;
-        let Some(size) = found.offline_expansion_size().filter(|_| !found.errors && !found.journal)
-        else {
+        if found.errors || found.journal {
             return Ok(());
-        };
+        }
+        let Some(size) = found.offline_expansion_size() else { return Ok(()) };
         let path = mounting.device.to_string_lossy();
         let size = format!("{}K", size >> 10);
         command::run("resize2fs", &["-f", &path, &size], mounting.device, EXPAND_TIMEOUT).await

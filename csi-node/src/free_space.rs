@@ -26,8 +26,10 @@ use types::VolumeId;
 const REPLICATOR_TIMEOUT: Duration = Duration::from_secs(3);
 /// The reservation is a number in kernel memory, so a timeout means that the filesystem is stuck.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Update intervals with little and with ample free space.
-const UPDATE_INTERVALS: [Duration; 2] = [Duration::from_millis(500), Duration::from_secs(5)];
+/// The update interval while there is little free space.
+const SHORT_UPDATE_INTERVAL: Duration = Duration::from_millis(500);
+/// The update interval while there is ample free space.
+const LONG_UPDATE_INTERVAL: Duration = Duration::from_secs(5);
 /// Ample free space in bytes: more than volumes can consume between two updates.
 const AMPLE_SPACE: u64 = 32 << 30;
 
@@ -88,10 +90,12 @@ impl NodeService {
                     let accounted =
                         attachment.volume_id.parse().ok().and_then(|id| self.syncs.accounted(id));
                     match self
-                        .limit_free_space(&table, &device, (available, accounted), &mut filesystems)
+                        .limit_free_space(&table, &device, available, accounted, &mut filesystems)
                         .await
                     {
-                        Ok(()) => drop(failing.remove(&device)),
+                        Ok(()) => {
+                            failing.remove(&device);
+                        }
                         Err(error) if failing.insert(device) => {
                             let volume = &attachment.volume_id;
                             tracing::warn!(%volume, %error, "cannot limit the filesystem's free space");
@@ -107,7 +111,8 @@ impl NodeService {
             }
             // With no volume attached, use the short interval: the first one may find little space.
             let ample = (AMPLE_SPACE..u64::MAX).contains(&least);
-            sleep(until_next(UPDATE_INTERVALS[usize::from(ample)])).await;
+            let interval = if ample { LONG_UPDATE_INTERVAL } else { SHORT_UPDATE_INTERVAL };
+            sleep(until_next(interval)).await;
         }
     }
 
@@ -117,7 +122,8 @@ impl NodeService {
         &self,
         table: &MountTable,
         device: &Path,
-        (available, accounted): (u64, Option<Instant>),
+        available: u64,
+        accounted: Option<Instant>,
         filesystems: &mut Filesystems,
     ) -> Result<(), Error> {
         if device.as_os_str().is_empty() {
@@ -149,7 +155,7 @@ impl NodeService {
                 let set = move || set_number(&file, wanted);
                 self.bounded.run("reserve blocks", RESERVE_TIMEOUT, set).await
             }
-            "xfs" => limit_xfs(&mount.point, blocks, (available, accounted), state).await,
+            "xfs" => limit_xfs(&mount.point, blocks, available, accounted, state).await,
             _ => Ok(()),
         }
     }
@@ -167,7 +173,8 @@ fn set_number(file: &Path, wanted: u64) -> Result<(), Error> {
 async fn limit_xfs(
     point: &Path,
     blocks: Blocks,
-    (available, accounted): (u64, Option<Instant>),
+    available: u64,
+    accounted: Option<Instant>,
     state: &mut FilesystemState,
 ) -> Result<(), Error> {
     // fs/xfs/xfs_mount.c, xfs_default_resblks

@@ -45,8 +45,10 @@ impl NodeService {
                     let message = "Raft has no leader, or a pool is not being served".into();
                     backend_health.push(entry(Backend::StorageDegraded, "NotReady", message));
                 }
-                if let Some(pool) =
-                    node.pools.iter().find(|it| it.bytes > 0 && it.free_bytes <= it.reserve_bytes)
+                if let Some(pool) = node
+                    .pools
+                    .iter()
+                    .find(|pool| pool.bytes > 0 && pool.free_bytes <= pool.reserve_bytes)
                 {
                     let free = pool.free_bytes;
                     let all = pool.bytes;

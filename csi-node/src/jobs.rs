@@ -14,7 +14,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 /// Calls syncfs at the given interval, and records each sync.
-struct Syncfs(Duration, SyncHistory);
+struct Syncfs {
+    interval: Duration,
+    history: SyncHistory,
+}
 
 impl Job for Syncfs {
     fn name(&self) -> &'static str {
@@ -24,10 +27,11 @@ impl Job for Syncfs {
     fn run(&mut self, staged: &Staged, root: &File) -> io::Result<Option<Duration>> {
         let begun = Instant::now();
         syncfs(root)?;
-        self.1.ended(staged.volume, begun);
+        self.history.ended(staged.volume, begun);
         let took = begun.elapsed();
+        let until_due = until_next(self.interval).min(self.interval.saturating_sub(took));
         // If the device is slower than the writer, sync at most half of the time.
-        Ok(Some(until_next(self.0).min(self.0.saturating_sub(took)).max(took)))
+        Ok(Some(until_due.max(took)))
     }
 }
 
@@ -37,7 +41,7 @@ pub(crate) fn jobs(staged: &Staged, low_space: &Arc<AtomicBool>, syncs: &SyncHis
     let mut jobs: Jobs = vec![(Trim::POLL_INTERVAL, Box::new(Trim::new(Arc::clone(low_space))))];
     if let SyncWithin(Some(within)) = staged.sync {
         syncs.begin(staged.volume);
-        jobs.push((within, Box::new(Syncfs(within, syncs.clone()))));
+        jobs.push((within, Box::new(Syncfs { interval: within, history: syncs.clone() })));
     }
     jobs
 }

@@ -131,7 +131,7 @@ impl Maintenance {
     /// Starts the jobs of `staged`. Does nothing if they are already running.
     pub fn begin(&self, staged: Staged) {
         let mut entries = self.entries();
-        if entries.get(&staged.volume).is_some_and(|entries| entries.staged == staged) {
+        if entries.get(&staged.volume).is_some_and(|entry| entry.staged == staged) {
             return;
         }
         let mut tasks = JoinSet::new();
@@ -151,8 +151,8 @@ impl Maintenance {
     pub async fn end(&self, point: &Path) {
         let ended = {
             let mut entries = self.entries();
-            let found = entries.values().find(|entries| entries.staged.point == point);
-            let volume = found.map(|entries| entries.staged.volume);
+            let found = entries.values().find(|entry| entry.staged.point == point);
+            let volume = found.map(|entry| entry.staged.volume);
             volume.and_then(|volume| entries.remove(&volume))
         };
         let Some(Entry { locks, .. }) = ended else { return };
@@ -198,8 +198,8 @@ impl Maintenance {
     pub async fn lock(&self, volume: VolumeId) -> Option<(Staged, Access)> {
         let (staged, lock) = {
             let entries = self.entries();
-            let entries = entries.get(&volume)?;
-            (entries.staged.clone(), Arc::clone(entries.locks.first()?))
+            let entry = entries.get(&volume)?;
+            (entry.staged.clone(), Arc::clone(entry.locks.first()?))
         };
         Some((staged, access(&lock, &self.gate).await))
     }
@@ -242,13 +242,17 @@ async fn repeat(
         };
         match result {
             Ok(None) => return,
-            Ok(Some(next)) => (delay, failed) = (next, false),
+            Ok(Some(next)) => {
+                delay = next;
+                failed = false;
+            }
             Err(error) => {
                 if !failed {
                     let at = staged.point.display();
                     tracing::warn!(volume = %staged.volume, path = %at, %error, "{name} failed");
                 }
-                (delay, failed) = (delay.max(RETRY_BACKOFF), true);
+                delay = delay.max(RETRY_BACKOFF);
+                failed = true;
             }
         }
     }

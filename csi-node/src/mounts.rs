@@ -61,9 +61,8 @@ pub fn device_number(path: &Path) -> Result<(DeviceNumber, PathBuf), Error> {
 pub async fn resolve(path: &Path, bounded: &Bounded) -> Result<PathBuf, Error> {
     let path = path.to_owned();
     let work = move || {
-        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
-            return Ok(path);
-        };
+        let Some(parent) = path.parent() else { return Ok(path) };
+        let Some(name) = path.file_name() else { return Ok(path) };
         let resolved = match parent.canonicalize() {
             Ok(parent) => parent.join(name),
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(path),

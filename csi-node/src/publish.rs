@@ -67,7 +67,7 @@ impl NodeService {
         let table = MountTable::read()?;
         let top = table.top(staging);
         let failed = attachment.as_ref().is_some_and(|attachment| attachment.failed);
-        if let Some(attachment) = attachment.filter(|_| !failed) {
+        if !failed && let Some(attachment) = attachment {
             let device = device(&attachment)?;
             let (number, _) = mounts::device_number(&device)?;
             if publish.block {
@@ -199,15 +199,19 @@ impl NodeService {
             let attachment = client.get_attachment(&volume.to_string()).await.ok();
             // If the replicator does not answer, unmount lazily. Unstage checks for remaining
             // writers.
-            let present = |attachment: &Attachment| {
-                let (number, name) = mounts::device_number(Path::new(&attachment.device)).ok()?;
-                top.is_of(number, &name).then_some(Self::health(Some(attachment)))
+            let serves_mount = |attachment: &Attachment| {
+                let device = mounts::device_number(Path::new(&attachment.device));
+                device.is_ok_and(|(number, name)| top.is_of(number, &name))
             };
-            // A mount from an earlier attachment is dead too.
-            let health = attachment.as_ref().and_then(present).unwrap_or(Health::Dead);
-            // The pod is gone. A process with an open file keeps it, and unstage deals with that
-            // process.
-            let health = if health == Health::Alive { Health::Abandoned } else { health };
+            let health = match &attachment {
+                // The pod is gone. A process with an open file keeps it, and unstage deals with
+                // that process.
+                Some(attachment) if serves_mount(attachment) && !attachment.failed => {
+                    Health::Abandoned
+                }
+                // A mount from an earlier attachment is dead too.
+                _ => Health::Dead,
+            };
             mounts::unmount_all(&target, health, &self.bounded).await?;
         }
         mounts::remove_target(&target, &self.bounded).await

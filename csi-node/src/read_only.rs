@@ -37,7 +37,7 @@ pub async fn remove(mount: &Mount, bounded: &Bounded) -> Result<(), Error> {
     bounded.run("removal of a read-only device", TIMEOUT, work).await
 }
 
-/// As [`remove`], unless the view is still mounted elsewhere.
+/// Removes the view that `mount` showed, unless the view is still mounted elsewhere.
 pub async fn remove_if_unused(
     mount: &Mount,
     table: &MountTable,
@@ -51,7 +51,10 @@ pub async fn remove_if_unused(
 pub async fn remove_all(device: &Path, bounded: &Bounded) -> Result<(), Error> {
     let device = device.to_owned();
     let work = move || {
-        Ok(views(&device)?.iter().try_for_each(|view| loopdev::detach_at(view, &device))?)
+        for view in views(&device)? {
+            loopdev::detach_at(&view, &device)?;
+        }
+        Ok(())
     };
     bounded.run("removal of read-only devices", TIMEOUT, work).await
 }
@@ -59,8 +62,12 @@ pub async fn remove_all(device: &Path, bounded: &Bounded) -> Result<(), Error> {
 /// Expands all views of `device` to its size.
 pub async fn expand_all(device: &Path, bounded: &Bounded) -> Result<(), Error> {
     let device = device.to_owned();
-    let work =
-        move || Ok(views(&device)?.iter().try_for_each(|view| loopdev::follow_size(view))?);
+    let work = move || {
+        for view in views(&device)? {
+            loopdev::follow_size(&view)?;
+        }
+        Ok(())
+    };
     bounded.run("expansion of read-only devices", TIMEOUT, work).await
 }
 

@@ -127,8 +127,11 @@ impl NodeService {
         let unstage_grace = UnstageGrace::default();
         let low_space = Arc::<AtomicBool>::default();
         let syncs = SyncHistory::default();
-        let of = (Arc::clone(&low_space), syncs.clone());
-        let maintenance = Maintenance::new(move |staged| jobs(staged, &of.0, &of.1));
+        let maintenance = {
+            let low_space = Arc::clone(&low_space);
+            let syncs = syncs.clone();
+            Maintenance::new(move |staged| jobs(staged, &low_space, &syncs))
+        };
         Self { client, bounded, unstage_grace, maintenance, low_space, syncs, identity, in_flight }
     }
 

@@ -36,13 +36,16 @@ struct VolumeData {
 
 /// The paths where kubelet may keep the `vol_data.json` for `point`.
 fn data_files(point: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<PathBuf> =
-        point.parent().map(|parent| parent.join("vol_data.json")).into_iter().collect();
+    let mut files = Vec::new();
+    if let Some(parent) = point.parent() {
+        files.push(parent.join("vol_data.json"));
+    }
     // …/volumeDevices/publish/PV/POD and …/volumeDevices/staging/PV: data in …/volumeDevices/PV/data
     for pv in [point.parent(), Some(point)].into_iter().flatten() {
         if let Some(kind) = pv.parent()
             && (kind.ends_with("volumeDevices/publish") || kind.ends_with("volumeDevices/staging"))
-            && let (Some(devices), Some(name)) = (kind.parent(), pv.file_name())
+            && let Some(devices) = kind.parent()
+            && let Some(name) = pv.file_name()
         {
             files.push(devices.join(name).join("data/vol_data.json"));
         }
@@ -57,7 +60,10 @@ pub(crate) async fn volume_at(point: &Path, bounded: &Bounded) -> Option<VolumeI
         let read = |file: &PathBuf| {
             let text = std::fs::read(file).ok()?;
             let data: VolumeData = serde_json::from_slice(&text).ok()?;
-            (data.driver_name == PLUGIN_NAME).then(|| data.volume_handle.parse().ok()).flatten()
+            if data.driver_name != PLUGIN_NAME {
+                return None;
+            }
+            data.volume_handle.parse().ok()
         };
         Ok(files.iter().find_map(read))
     };

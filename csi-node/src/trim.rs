@@ -65,7 +65,8 @@ impl Job for Trim {
             // This error is the only sign of the filesystem's end: the size from statvfs excludes
             // metadata.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput && self.at > 0 => {
-                (self.at, self.ended) = (0, Instant::now());
+                self.at = 0;
+                self.ended = Instant::now();
                 Ok(Some(Self::POLL_INTERVAL))
             }
             trimmed => {

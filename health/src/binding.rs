@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// The topology key with which a PersistentVolume is pinned to nodes.
 pub const TOPOLOGY_NODE: &str = "holdfast.dev/node";
-/// The same for zones.
+/// The topology key with which a PersistentVolume is pinned to zones.
 pub const TOPOLOGY_ZONE: &str = "holdfast.dev/zone";
 
 /// The id of the Holdfast volume of a PersistentVolume.

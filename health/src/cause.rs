@@ -49,5 +49,10 @@ impl Cause {
 
 /// Whether the parts of `pattern` occur in `text`, in order.
 fn matches(pattern: &str, text: &str) -> bool {
-    pattern.split(WILDCARD).try_fold(text, |rest, part| Some(rest.split_once(part)?.1)).is_some()
+    let mut rest = text;
+    for part in pattern.split(WILDCARD) {
+        let Some((_, after)) = rest.split_once(part) else { return false };
+        rest = after;
+    }
+    true
 }

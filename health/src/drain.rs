@@ -49,7 +49,7 @@ pub struct Remaining {
 /// at any time. The node's pools stay cordoned.
 ///
 /// # Errors
-/// The same as [`step`].
+/// Returns the first error of [`step`].
 pub async fn drain(
     client: &Client,
     node: u64,
@@ -72,7 +72,8 @@ pub async fn drain(
 pub async fn step(client: &Client, node: u64) -> Result<Remaining, Error> {
     let cluster = client.get_cluster().await?;
     let Survey { mut remaining, copied, movable, mut blocked } = survey(&cluster, node)?;
-    let pools = cluster.nodes.iter().filter(|it| it.node == node).flat_map(|it| &it.pools);
+    let pools =
+        cluster.nodes.iter().filter(|record| record.node == node).flat_map(|record| &record.pools);
     for pool in pools.filter(|pool| pool.mode() == PoolMode::Active) {
         client.set_pool_mode(&pool.pool_id, PoolMode::Cordoned).await?;
     }
@@ -138,8 +139,11 @@ fn survey(cluster: &GetClusterResponse, node: u64) -> Result<Survey<'_>, Error> 
                 ));
             } else if deleting || busy || replica.leaving || !replica.in_sync {
                 survey.remaining.moving.push(volume.volume_id.clone());
-                let is_replaced = replica.leaving && volume.replicas.iter().all(|it| it.in_sync);
-                survey.copied += usize::from(is_replaced);
+                let is_replaced =
+                    replica.leaving && volume.replicas.iter().all(|other| other.in_sync);
+                if is_replaced {
+                    survey.copied += 1;
+                }
             } else {
                 survey.movable.push(volume);
             }

@@ -106,7 +106,7 @@ pub fn claims(pod: &Value) -> impl Iterator<Item = String> {
 #[must_use]
 pub fn revert_refusal(claim: &str, objects: &[Value]) -> Option<String> {
     let users =
-        objects.iter().filter(|it| !has_terminated(it) && claims(it).any(|used| used == claim));
+        objects.iter().filter(|pod| !has_terminated(pod) && claims(pod).any(|used| used == claim));
     let pods = users.map(full_name).reduce(|all, next| format!("{all} and {next}"))?;
     Some(ErrorCode::VolumeInUse.tag(format!(
         "{claim} is in use by pod {pods}; scale its workload to zero before a revert"

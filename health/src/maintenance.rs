@@ -44,7 +44,9 @@ pub fn may_stop(seen: &Observation, name: &str, drained: &BTreeSet<String>) -> D
     for other in seen.cluster.nodes.iter().filter(|other| other.node != node.node) {
         match absence(seen, other, drained) {
             Some(absence) => absences.push(format!("{} {absence}", other.name)),
-            None => drop(staying.insert(other.node)),
+            None => {
+                staying.insert(other.node);
+            }
         }
     }
 
@@ -89,7 +91,10 @@ fn absence(seen: &Observation, node: &Node, drained: &BTreeSet<String>) -> Optio
     if !report.ready || !report.suspended.is_empty() {
         return Some("is not ready");
     }
-    drained.contains(&node.name).then_some("was drained and is still cordoned")
+    if drained.contains(&node.name) {
+        return Some("was drained and is still cordoned");
+    }
+    None
 }
 
 fn has_quorum(seen: &Observation, staying: &BTreeSet<u64>) -> bool {

@@ -111,10 +111,10 @@ impl Observer {
     /// half a second after they responded. For callers that observe only once. Returns immediately
     /// if all speeds are known.
     pub async fn add_speeds(&mut self, seen: &mut Observation) {
-        let unmeasured = seen.progress.iter().any(|progress| progress.bytes_per_second.is_none());
-        let Some(last) = self.tasks.iter().map(|(_, at)| *at).max().filter(|_| unmeasured) else {
+        if seen.progress.iter().all(|progress| progress.bytes_per_second.is_some()) {
             return;
-        };
+        }
+        let Some(last) = self.tasks.iter().map(|(_, at)| *at).max() else { return };
         sleep_until(last + SAMPLE_INTERVAL).await;
         let end = Instant::now() + self.timeout / 10;
         let busy = self
@@ -157,7 +157,7 @@ impl Observer {
                 if one_endpoint && !cluster.removed_nodes.is_empty() {
                     let here = until(&self.client, end).get_node().await;
                     seen.on_removed_node =
-                        here.is_ok_and(|it| cluster.removed_nodes.contains(&it.node));
+                        here.is_ok_and(|report| cluster.removed_nodes.contains(&report.node));
                 }
                 seen.cluster = cluster;
             }

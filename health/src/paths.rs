@@ -24,7 +24,8 @@ pub(crate) fn broken(seen: &Observation) -> impl Iterator<Item = Path<'_>> {
 impl Path<'_> {
     /// Whether `volume` needs this path, or would if it were attached beside one of its replicas.
     pub(crate) fn affects(&self, volume: &Volume) -> bool {
-        let has_replica = |node: &Node| volume.replicas.iter().any(|it| it.node == node.node);
+        let has_replica =
+            |node: &Node| volume.replicas.iter().any(|replica| replica.node == node.node);
         let sends = match volume.attached_node {
             0 => has_replica(self.from),
             attached => attached == self.from.node,

@@ -25,17 +25,23 @@ pub fn creation_error(pod: &Value) -> Option<String> {
 /// Whether a pod of Holdfast has a problem that the state of the members does not show.
 #[must_use]
 pub fn is_stuck(seen: &Observation, pod: &Value) -> bool {
-    let state = seen.node(text(pod, "/spec/nodeName")).map(|it| it.state());
-    let has_joined = state.is_some_and(|it| it != NodeState::Unknown);
+    let state = seen.node(text(pod, "/spec/nodeName")).map(|node| node.state());
+    let has_joined = state.is_some_and(|state| state != NodeState::Unknown);
     let is_up = state == Some(NodeState::Up);
     // During an update, the node's previous pod keeps it up.
-    let fails = containers(pod).any(|it| it["state"]["waiting"]["reason"] == "CrashLoopBackOff");
+    let fails = containers(pod)
+        .any(|container| container["state"]["waiting"]["reason"] == "CrashLoopBackOff");
     let joins = pod["metadata"]["labels"]["app.kubernetes.io/component"] == "node"
         && (!has_joined || (is_up && fails));
     let runs = text(pod, "/status/phase") == "Running"
         && containers(pod).all(|container| container["state"]["waiting"].is_null());
-    pod["metadata"]["deletionTimestamp"].is_null()
-        && (creation_error(pod).is_some() || (!runs && (joins || !seen.is_reachable())))
+    if !pod["metadata"]["deletionTimestamp"].is_null() {
+        return false;
+    }
+    if creation_error(pod).is_some() {
+        return true;
+    }
+    !runs && (joins || !seen.is_reachable())
 }
 
 /// The node and a message for each of the stuck `pods`. Known causes come first, and pods that only

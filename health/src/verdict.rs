@@ -73,12 +73,18 @@ impl Reason {
         if !last_error.is_empty() {
             text += &format!("; last error: {last_error}");
         }
-        let volumes = Vec::from_iter((!job.volume_id.is_empty()).then(|| job.volume_id.clone()));
-        Self { volumes, ..Self::new(Condition::JobStalled, text) }
+        let mut reason = Self::new(Condition::JobStalled, text);
+        if !job.volume_id.is_empty() {
+            reason.volumes.push(job.volume_id.clone());
+        }
+        reason
     }
 
     pub(crate) fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
-        let why = Some(&volume.rebuild_blocked).filter(|why| !why.is_empty())?;
+        let why = &volume.rebuild_blocked;
+        if why.is_empty() {
+            return None;
+        }
         let text = format!("the rebuild of {} is held back ({why})", label(volume));
         Some(Self {
             volumes: vec![volume.volume_id.clone()],
@@ -184,23 +190,27 @@ pub(crate) fn abridged<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) ->
 
 /// A problem that makes working nodes look dead, so that any other advice would be wrong.
 fn overriding(seen: &Observation) -> Option<Reason> {
-    let reason = |it: Condition| Some(Reason::new(it, it.cause().symptom.to_owned()));
+    let reason =
+        |condition: Condition| Some(Reason::new(condition, condition.cause().symptom.to_owned()));
     let reports = || seen.reports.values().flatten();
-    let errors = || seen.reports.values().filter_map(|it| it.as_ref().err());
+    let errors = || seen.reports.values().filter_map(|report| report.as_ref().err());
     if seen.on_removed_node
         || errors().any(|error| ErrorCode::find(error) == Some(ErrorCode::NodeRemoved))
     {
         return reason(Condition::OnRemovedNode);
     }
     if let Some(GetNodeResponse { name, split_from, .. }) =
-        reports().find(|it| !it.split_from.is_empty())
+        reports().find(|report| !report.split_from.is_empty())
     {
         let text =
             format!("split brain: {name} was recovered separately from {}", split_from.join(", "));
         return Some(Reason::new(Condition::SplitBrain, text));
     }
-    let locked_out = seen.without_credentials && reports().any(|it| it.tls.is_some());
-    reason(Condition::NoCredentials).filter(|_| locked_out && errors().next().is_some())
+    let locked_out = seen.without_credentials && reports().any(|report| report.tls.is_some());
+    if locked_out && errors().next().is_some() {
+        return reason(Condition::NoCredentials);
+    }
+    None
 }
 
 fn of_stuck_pods(seen: &Observation) -> Vec<Reason> {
@@ -234,10 +244,11 @@ fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
         let usable = |pool: &Pool| {
             pool.state() == PoolState::InService
                 && (pool.mode() == PoolMode::Active
-                    || volume.replicas.iter().any(|it| it.pool_id == pool.pool_id))
+                    || volume.replicas.iter().any(|replica| replica.pool_id == pool.pool_id))
         };
-        let has_pool = seen.report(node.node).is_none_or(|it| it.pools.iter().any(usable));
-        let is_here = |volume: &Volume| volume.replicas.iter().any(|it| it.node == node.node);
+        let has_pool = seen.report(node.node).is_none_or(|report| report.pools.iter().any(usable));
+        let is_here =
+            |volume: &Volume| volume.replicas.iter().any(|replica| replica.node == node.node);
         let mut group = seen.cluster.volumes.iter().filter(|other| other.group == volume.group);
         let taken = volume.group_exclusive && group.any(is_here);
         let suits = is_here(volume) || (volume.allows(node) && !taken);
@@ -309,8 +320,11 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     let name = &node.name;
     Some(match (node.state(), seen.reports.get(&node.node)) {
         (_, Some(Ok(report))) if !report.suspended.is_empty() => {
+            if seen.leader_error.is_some() {
+                return None;
+            }
             let text = format!("node {name} is rejoining: {}", report.suspended);
-            return seen.leader_error.is_none().then_some((Condition::NodeRejoining, text));
+            (Condition::NodeRejoining, text)
         }
         (NodeState::Down, Some(Ok(_))) => (
             Condition::NodePartitioned,
@@ -363,7 +377,7 @@ fn duplicates(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
 fn of_pools(seen: &Observation, node: &Node) -> Vec<Reason> {
     let report = seen
         .report(node.node)
-        .filter(|it| it.suspended.is_empty() && node.state() != NodeState::Down);
+        .filter(|report| report.suspended.is_empty() && node.state() != NodeState::Down);
     let pools = report.map_or(&[][..], |report| &report.pools);
     let mut reasons = Vec::new();
     for pool in pools {
@@ -422,7 +436,7 @@ fn orphans(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
     let orphans = &seen.report(node.node)?.orphans;
     let named = orphans.iter().take(MAX_NAMED).map(|orphan| {
         let labels = [&orphan.claim, &orphan.volume_name];
-        let volume = labels.into_iter().find(|it| !it.is_empty()).unwrap_or(&orphan.volume_id);
+        let volume = labels.into_iter().find(|name| !name.is_empty()).unwrap_or(&orphan.volume_id);
         match orphan.snapshot_name.as_str() {
             "" => format!("a replica of {volume}"),
             snapshot => format!("snapshot {snapshot} of {volume}"),
@@ -449,7 +463,7 @@ fn can_be_salvaged(seen: &Observation, volume: &Volume) -> bool {
     }
     let up = seen.cluster.nodes.iter().filter(|node| node.state() == NodeState::Up);
     let mut present =
-        up.filter_map(|node| seen.report(node.node)).flat_map(|it| &it.stale_replicas);
+        up.filter_map(|node| seen.report(node.node)).flat_map(|report| &report.stale_replicas);
     present.any(|id| volume.replicas.iter().any(|replica| replica.replica_id == *id))
 }
 
@@ -493,7 +507,7 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
 
 fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
     let unknown_replica =
-        volume.replicas.iter().any(|it| it.status() == ReplicaStatus::Unspecified);
+        volume.replicas.iter().any(|replica| replica.status() == ReplicaStatus::Unspecified);
     match volume.state() {
         // The controller continues such a restore by itself, and a stalled job reports if it cannot.
         VolumeState::Populating if crate::restores::is_temporary_claim(&volume.claim) => None,
@@ -519,13 +533,17 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
 /// Ignores whether the attachment has failed. A failed one may be left over from a completed
 /// failover, which only the leader knows.
 fn of_attachment(attachment: &Attachment) -> Option<Condition> {
-    let counts = [
-        (attachment.unrepairable_blocks, Condition::BlocksLost),
-        (attachment.differing_blocks, Condition::ReplicasDiffer),
-        (attachment.waiting_writes, Condition::WritesBlocked),
-        (u64::from(!attachment.paused.is_empty()), Condition::ReplicasNotResponding),
-    ];
-    counts.into_iter().find(|(count, _)| *count > 0).map(|(_, condition)| condition)
+    if attachment.unrepairable_blocks > 0 {
+        Some(Condition::BlocksLost)
+    } else if attachment.differing_blocks > 0 {
+        Some(Condition::ReplicasDiffer)
+    } else if attachment.waiting_writes > 0 {
+        Some(Condition::WritesBlocked)
+    } else if !attachment.paused.is_empty() {
+        Some(Condition::ReplicasNotResponding)
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]

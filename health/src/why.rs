@@ -406,7 +406,9 @@ impl Case<'_> {
                 let missing = Finding::new(table::NO_CLAIM, format!("claim {name} does not exist"));
                 return Answer { subject, finding: self.unbound(&name).or(Some(missing)) };
             };
-            ours.extend(Some(claim).filter(|claim| !self.is_foreign(claim)));
+            if !self.is_foreign(claim) {
+                ours.push(claim);
+            }
         }
         if pod["metadata"]["labels"]["app.kubernetes.io/name"] == "holdfast" {
             let finding = match unschedulable(pod) {

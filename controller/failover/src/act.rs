@@ -133,9 +133,9 @@ impl Failover {
         if self.outage == outage {
             return;
         }
-        match (&outage, &self.outage) {
-            (Some(new), _) => tracing::warn!("{new}"),
-            (None, _) => tracing::info!("the cluster and Kubernetes are reachable again"),
+        match &outage {
+            Some(new) => tracing::warn!("{new}"),
+            None => tracing::info!("the cluster and Kubernetes are reachable again"),
         }
         self.outage = outage;
     }
@@ -168,13 +168,14 @@ impl Failover {
         let interest = self.memory.of_interest(&observed);
         let view = Some((Instant::now(), Arc::new(View::from(observed))));
         self.seen.send_replace(Published { kubernetes: self.kubernetes.clone(), view });
-        let pause = match () {
-            () if self.memory.has_recent_failure(SEAL_TIME, now) => SEAL_INTERVAL,
-            () if !actions.is_empty() || self.memory.has_recent_failure(HYSTERESIS, now) => {
-                BUSY_INTERVAL
-            }
-            () if !interest.is_empty() => STEADY_INTERVAL,
-            () => IDLE_INTERVAL,
+        let pause = if self.memory.has_recent_failure(SEAL_TIME, now) {
+            SEAL_INTERVAL
+        } else if !actions.is_empty() || self.memory.has_recent_failure(HYSTERESIS, now) {
+            BUSY_INTERVAL
+        } else if !interest.is_empty() {
+            STEADY_INTERVAL
+        } else {
+            IDLE_INTERVAL
         };
         if let Some(error) = self.act(actions).await {
             outage.get_or_insert(error);
@@ -261,11 +262,13 @@ impl Failover {
     /// that node, or on the node if the notice names no volume.
     fn relay_notice(&self, node: String, notice: Notice, claims: &Claims) {
         let claim = claims.values().find(|claim| claim.is_of(&notice.volume_id)).cloned();
-        let about_node = notice.volume_id.is_empty().then(|| self.subject(&node));
+        let mut subjects = Vec::new();
+        if notice.volume_id.is_empty() {
+            subjects.push(self.subject(&node));
+        }
         let kubernetes = self.kubernetes.clone();
         let here = self.here.clone();
         tokio::spawn(async move {
-            let mut subjects: Vec<_> = about_node.into_iter().collect();
             if let Some(claim) = claim {
                 let pods = kubernetes.pods_on(&node).await.unwrap_or_default();
                 let users = pods.into_iter().filter(|pod| {
@@ -317,23 +320,24 @@ impl Failover {
             }
         }
         let mut failed = None;
-        let mut open = BTreeSet::new();
+        // No pod leaves a node that could not be tainted: its replacement might return there.
+        let mut schedulable = BTreeSet::new();
         let tainted = taints.iter().map(async |node| (node, self.taint(node).await));
         for (node, result) in join_all(tainted).await {
             match result {
                 Ok(emitted) => notes.extend(emitted),
                 Err(error) => {
-                    open.insert(node.clone());
+                    schedulable.insert(node.clone());
                     failed = Some(error);
                 }
             }
         }
-        fences.retain(|(node, ..)| !open.contains(node));
+        fences.retain(|(node, ..)| !schedulable.contains(node));
         let fenced =
             join_all(fences.iter().map(|(node, id, epoch)| self.fence(node, id, *epoch))).await;
-        evictions.retain(|(node, _)| !open.contains(node));
+        evictions.retain(|(node, _)| !schedulable.contains(node));
         let evicted = join_all(evictions.iter().map(|(node, pod)| self.evict(node, pod))).await;
-        let moves = moves.into_iter().filter(|moved| !open.contains(&moved.node));
+        let moves = moves.into_iter().filter(|moved| !schedulable.contains(&moved.node));
         let moved = join_all(moves.map(async |moved| self.delete(&moved).await)).await;
         let untainted = join_all(untaints.iter().map(async |node| self.untaint(node).await)).await;
         for result in evicted.into_iter().chain(moved).chain(untainted) {

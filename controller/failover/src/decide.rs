@@ -105,6 +105,14 @@ struct Moves {
     times: u32,
 }
 
+/// An action or Event that is waiting for its delay.
+#[derive(Debug)]
+struct Pending {
+    since: Duration,
+    /// Whether the Event has been emitted. It stays false for an action.
+    emitted: bool,
+}
+
 /// State kept between rounds. It is empty at startup, so nodes that are already down and existing
 /// fences count as new.
 #[derive(Debug, Default)]
@@ -119,9 +127,8 @@ pub struct Memory {
     /// The claims of the last round, and the reclaim policies that they ask for, with their volumes.
     claims: Arc<Claims>,
     reclaims: Vec<(String, Reclaim)>,
-    /// For each pending action or Event: since when it has been pending, and whether the Event was
-    /// emitted.
-    pending: BTreeMap<String, (Duration, bool)>,
+    /// The pending actions and Events, by their description.
+    pending: BTreeMap<String, Pending>,
 }
 
 impl Memory {
@@ -231,7 +238,8 @@ impl Memory {
     /// dropped.
     fn since(&mut self, round: &mut BTreeSet<String>, what: &str, now: Duration) -> Duration {
         round.insert(what.to_owned());
-        self.pending.entry(what.to_owned()).or_insert((now, false)).0
+        let new = Pending { since: now, emitted: false };
+        self.pending.entry(what.to_owned()).or_insert(new).since
     }
 }
 
@@ -262,11 +270,11 @@ impl Round<'_> {
     fn emit(&mut self, subject: EventTarget, reason: &'static str, text: String, grace: Duration) {
         let key = format!("emit {subject} {reason} {text}");
         let since = self.memory.since(&mut self.pending, &key, self.now);
-        let emitted = self.memory.pending.get_mut(&key);
-        if let Some((_, emitted @ false)) = emitted
+        if let Some(pending) = self.memory.pending.get_mut(&key)
+            && !pending.emitted
             && self.now >= since + grace + self.delay
         {
-            *emitted = true;
+            pending.emitted = true;
             self.actions.push(Action::Emit(EventSpec {
                 subject,
                 reason: reason.into(),
@@ -305,8 +313,11 @@ impl Round<'_> {
                 Err(why) => wait = Some(why),
                 Ok(volume) => {
                     let fence = self.memory.fences.get(id).filter(|fence| fence.node == node);
-                    // The volume was not fenced, so the pod terminates gracefully.
-                    holds |= dead.is_some() && !fence.is_some_and(|fence| fence.stranding);
+                    let was_fenced = fence.is_some_and(|fence| fence.stranding);
+                    if dead.is_some() && !was_fenced {
+                        // The volume was not fenced, so the pod terminates gracefully.
+                        holds = true;
+                    }
                     volumes.push(MovedVolume {
                         volume: id.clone(),
                         claim: (name.clone(), claim.uid.clone()),
@@ -436,12 +447,16 @@ impl Round<'_> {
         if moves.pods.contains(&moved.pod.uid) {
             return true;
         }
-        if moves.at != self.now || moves.times == 0 {
+        // The pods that are deleted in one round count as one attempt.
+        let is_new_attempt = moves.at != self.now || moves.times == 0;
+        if is_new_attempt {
             if self.now < moves.next {
                 return false;
             }
             let pause = Duration::from_secs(1 << moves.times.min(6));
-            (moves.at, moves.next, moves.times) = (self.now, self.now + pause, moves.times + 1);
+            moves.at = self.now;
+            moves.next = self.now + pause;
+            moves.times += 1;
         }
         moves.pods.insert(moved.pod.uid.clone())
     }

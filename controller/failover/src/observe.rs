@@ -85,8 +85,8 @@ impl Observed {
     /// If all I/O of `pod` on node `name` to `volume` fails permanently, the reason. The pod is
     /// then unaffected by what happens to the volume.
     pub fn dead_for(&self, pod: &PodId, volume: &str, name: &str) -> Option<&str> {
-        let it = |mount: &&DeadMount| mount.pod_uid == pod.uid && mount.volume_id == volume;
-        self.dead.get(name)?.iter().find(it).map(|mount| mount.reason.as_str())
+        let is_of_pod = |mount: &&DeadMount| mount.pod_uid == pod.uid && mount.volume_id == volume;
+        self.dead.get(name)?.iter().find(is_of_pod).map(|mount| mount.reason.as_str())
     }
 
     /// The volumes with a stale attachment on node `name`: it has failed, or the volume is no

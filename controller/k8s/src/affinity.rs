@@ -28,8 +28,9 @@ impl AllowedNodes {
     /// The nodes that match a pod's node selector and required affinity.
     pub fn of(spec: &PodSpec) -> Self {
         let affinity = spec.affinity.as_ref().and_then(|affinity| affinity.node_affinity.as_ref());
-        let required =
-            affinity.and_then(|it| it.required_during_scheduling_ignored_during_execution.clone());
+        let required = affinity.and_then(|affinity| {
+            affinity.required_during_scheduling_ignored_during_execution.clone()
+        });
         Self { name: None, labels: spec.node_selector.clone().unwrap_or_default(), required }
     }
 
@@ -44,7 +45,10 @@ impl AllowedNodes {
 
     pub(crate) fn of_volume(volume: &PersistentVolume) -> Self {
         let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
-        Self { required: affinity.and_then(|it| it.required.clone()), ..Self::default() }
+        Self {
+            required: affinity.and_then(|affinity| affinity.required.clone()),
+            ..Self::default()
+        }
     }
 
     /// Whether the node with this name and these labels is allowed.
@@ -61,9 +65,13 @@ impl AllowedNodes {
 fn matches(term: &NodeSelectorTerm, name: &str, labels: &BTreeMap<String, String>) -> bool {
     let expressions = term.match_expressions.as_deref().unwrap_or_default();
     let fields = term.match_fields.as_deref().unwrap_or_default();
-    let label = |it: &NodeSelectorRequirement| holds(it, labels.get(&it.key).map(String::as_str));
-    let field =
-        |it: &NodeSelectorRequirement| holds(it, (it.key == "metadata.name").then_some(name));
+    let label = |requirement: &NodeSelectorRequirement| {
+        holds(requirement, labels.get(&requirement.key).map(String::as_str))
+    };
+    let field = |requirement: &NodeSelectorRequirement| {
+        let value = if requirement.key == "metadata.name" { Some(name) } else { None };
+        holds(requirement, value)
+    };
     !(expressions.is_empty() && fields.is_empty())
         && expressions.iter().all(label)
         && fields.iter().all(field)
@@ -88,7 +96,9 @@ fn holds(requirement: &NodeSelectorRequirement, value: Option<&str>) -> bool {
 /// scheduler's binding does not appear in `managedFields`.
 pub fn names_its_node(pod: &Pod) -> bool {
     let makers = pod.metadata.managed_fields.iter().flatten().filter(|by| by.subresource.is_none());
-    makers.filter_map(|by| by.fields_v1.as_ref()).any(|it| it.0["f:spec"]["f:nodeName"].is_object())
+    makers
+        .filter_map(|by| by.fields_v1.as_ref())
+        .any(|fields| fields.0["f:spec"]["f:nodeName"].is_object())
 }
 
 /// Removes the pin that the admission webhook added to the pod, and returns the node's name.

@@ -78,7 +78,9 @@ impl<V: Clone> Cache<V> {
                 map.remove(&key(object));
             }
         };
-        content.version += u64::from(!matches!(event, Event::Init | Event::InitApply(_)));
+        if !matches!(event, Event::Init | Event::InitApply(_)) {
+            content.version += 1;
+        }
         match event {
             Event::Init => content.incoming.clear(),
             Event::InitApply(object) => put(&mut content.incoming, &object),

@@ -317,7 +317,9 @@ fn binding(volume: &PersistentVolume) -> Option<String> {
     if let Some(attributes) = &mut csi.volume_attributes {
         attributes.remove("storage.kubernetes.io/csiProvisionerIdentity");
     }
-    (spec.capacity, spec.claim_ref, spec.node_affinity) = (None, None, None);
+    spec.capacity = None;
+    spec.claim_ref = None;
+    spec.node_affinity = None;
     if let Some(policy) = volume.annotations().get(RECLAIM_ANNOTATION) {
         spec.persistent_volume_reclaim_policy = Some(policy.clone());
     }
@@ -341,8 +343,10 @@ impl ClaimView {
 
     /// `None` unless the volume is bound, because a released volume may refer to a deleted claim.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
-        let bound = volume.status.as_ref()?.phase.as_deref() == Some("Bound");
-        let spec = volume.spec.as_ref().filter(|_| bound)?;
+        if volume.status.as_ref()?.phase.as_deref() != Some("Bound") {
+            return None;
+        }
+        let spec = volume.spec.as_ref()?;
         let claim = spec.claim_ref.as_ref()?;
         let ours = spec.csi.as_ref().filter(|csi| csi.driver == PLUGIN_NAME);
         let policy =
@@ -424,7 +428,7 @@ mod tests {
         let view = VolumeView::from(&from_value::<PersistentVolume>(volume).unwrap());
         assert_eq!(view.failover_delay, Duration::from_secs(7));
         assert_eq!(
-            ["n1", "n2"].map(|it| view.allowed.contains(it, &BTreeMap::new())),
+            ["n1", "n2"].map(|node| view.allowed.contains(node, &BTreeMap::new())),
             [true, false]
         );
     }

@@ -26,7 +26,8 @@ impl Access {
         let strict = Credentials::fixed(own.without_previous_ca().map_err(io::Error::other)?);
         let (stream, credentials::Peer { subject, .. }) =
             credentials::accept(&strict, stream).await?;
-        let reads = [Subject::Scraper, Subject::Observer, Subject::Administrator];
-        Ok((stream, (!reads.contains(&subject)).then_some(subject)))
+        let readers = [Subject::Scraper, Subject::Observer, Subject::Administrator];
+        let denied = if readers.contains(&subject) { None } else { Some(subject) };
+        Ok((stream, denied))
     }
 }

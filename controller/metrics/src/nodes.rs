@@ -32,7 +32,9 @@ fn pools(text: &mut Text, answers: &Answers<'_>) {
         for pool in &node.pools {
             let labels = labels.and("pool", &pool.path);
             let bounds = node.latency_bounds_seconds.as_slice();
-            disks.extend(pool.io.as_ref().map(|io| (labels.clone(), (io, bounds))));
+            if let Some(io) = &pool.io {
+                disks.push((labels.clone(), (io, bounds)));
+            }
             pools.push((labels, pool));
         }
     }
@@ -56,9 +58,13 @@ fn filesystems(text: &mut Text, answers: &Answers<'_>) {
     for (labels, node) in answers {
         for pool in &node.pools {
             let labels = labels.and("below", "pool").and("pool", &pool.path);
-            all.extend(pool.filesystem.as_ref().map(|found| (labels, found)));
+            if let Some(filesystem) = &pool.filesystem {
+                all.push((labels, filesystem));
+            }
         }
-        all.extend(node.log_filesystem.as_ref().map(|found| (labels.and("below", "log"), found)));
+        if let Some(filesystem) = &node.log_filesystem {
+            all.push((labels.and("below", "log"), filesystem));
+        }
     }
     let help = "Size of the filesystem below the pool file or the Raft log.";
     text.each("filesystem_bytes", help, &all, |found| found.total_bytes);
@@ -100,7 +106,9 @@ fn certificates(text: &mut Text, answers: &Answers<'_>) {
     let mut all = Vec::new();
     for (labels, node) in answers {
         for (whose, validity) in [("node", node.certificate), ("ca", node.ca)] {
-            all.extend(validity.map(|validity| (labels.and("certificate", whose), validity)));
+            if let Some(validity) = validity {
+                all.push((labels.and("certificate", whose), validity));
+            }
         }
     }
     let name = "certificate_not_before_timestamp_seconds";

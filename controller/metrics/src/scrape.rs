@@ -46,7 +46,9 @@ impl Scrape {
             client.with_deadline(NODES_TIMEOUT).gather_statistics(&cluster.nodes).await
         {
             match answer {
-                Ok(statistics) => drop(answers.insert(node, statistics)),
+                Ok(statistics) => {
+                    answers.insert(node, statistics);
+                }
                 Err(error) => tracing::debug!(node, %error, "metrics: a node did not respond"),
             }
         }

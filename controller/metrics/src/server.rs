@@ -93,7 +93,8 @@ async fn scrape(
         // Rendering a large cluster produces megabytes, and must not block the webhook's
         // threads.
         if let Ok(text) = spawn_blocking(move || Bytes::from(scrape.render(&failovers))).await {
-            for waiter in core::iter::successors(Some(first), |_| waiters.try_recv().ok()) {
+            let _ = first.send(text.clone());
+            while let Ok(waiter) = waiters.try_recv() {
                 let _ = waiter.send(text.clone());
             }
         }

@@ -20,7 +20,7 @@ pub fn write_snapshots(
     space: &BTreeMap<String, Space>,
 ) {
     let volumes = cluster.volumes.iter().chain(&cluster.deleted_volumes);
-    let names: BTreeMap<_, _> = volumes.map(|it| (&it.volume_id, &it.name)).collect();
+    let names: BTreeMap<_, _> = volumes.map(|volume| (&volume.volume_id, &volume.name)).collect();
     let labels = |snapshot: &Snapshot| {
         let labels = Labels::default()
             .and("snapshot", &snapshot.name)
@@ -32,10 +32,11 @@ pub fn write_snapshots(
             None => labels,
         })
     };
-    let rows: Vec<_> = snapshots.iter().filter_map(|it| Some((labels(it)?, it))).collect();
+    let rows: Vec<_> =
+        snapshots.iter().filter_map(|snapshot| Some((labels(snapshot)?, snapshot))).collect();
     let help = "Whether the snapshot has fewer available replicas than desired.";
-    text.each("snapshot_degraded", help, &rows, |it| u8::from(it.degraded));
-    write(text, "snapshot", &having(&rows, |it| space.get(&it.snapshot_id)));
+    text.each("snapshot_degraded", help, &rows, |snapshot| u8::from(snapshot.degraded));
+    write(text, "snapshot", &having(&rows, |snapshot| space.get(&snapshot.snapshot_id)));
 }
 
 fn write(text: &mut Text, kind: &str, rows: &[(Labels, &Space)]) {
@@ -43,10 +44,10 @@ fn write(text: &mut Text, kind: &str, rows: &[(Labels, &Space)]) {
         &format!("{kind}_used_bytes"),
         "Pool space that the data occupy on one replica.",
         rows,
-        |it| it.used_bytes,
+        |space| space.used_bytes,
     );
     let help = "The part of the used space that other snapshots or volumes use too.";
-    text.each(&format!("{kind}_shared_bytes"), help, rows, |it| it.shared_bytes);
+    text.each(&format!("{kind}_shared_bytes"), help, rows, |space| space.shared_bytes);
     let help = "The part of the used space that a deletion would free.";
-    text.each(&format!("{kind}_exclusive_bytes"), help, rows, |it| it.exclusive_bytes);
+    text.each(&format!("{kind}_exclusive_bytes"), help, rows, |space| space.exclusive_bytes);
 }

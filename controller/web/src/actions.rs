@@ -145,12 +145,12 @@ impl Operator {
                 if let Some(claims) = self.claims_of(&volume) {
                     claims.check_revert(&volume).await?;
                 }
-                let [volume_id, snapshot_id, undo_name] =
-                    [volume_id, snapshot_id, undo_name].map(String::clone);
-                let undo = self
-                    .cluster
-                    .revert_volume(RevertVolumeRequest { volume_id, snapshot_id, undo_name })
-                    .await?;
+                let request = RevertVolumeRequest {
+                    volume_id: volume_id.clone(),
+                    snapshot_id: snapshot_id.clone(),
+                    undo_name: undo_name.clone(),
+                };
+                let undo = self.cluster.revert_volume(request).await?;
                 Ok(format!(
                     "volume {} reverted; snapshot {} has its former data",
                     label(&volume),

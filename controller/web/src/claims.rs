@@ -74,8 +74,10 @@ impl Claims {
         )
         .await;
         let pods: Vec<Value> = pods.into_iter().flatten().map(|pod| json!(pod)).collect();
-        health::kubernetes::revert_refusal(&volume.claim, &pods)
-            .map_or(Ok(()), |text| Err(Error::Invalid(text)))
+        match health::kubernetes::revert_refusal(&volume.claim, &pods) {
+            Some(refusal) => Err(Error::Invalid(refusal)),
+            None => Ok(()),
+        }
     }
 
     /// Starts a run of a BackupSchedule.

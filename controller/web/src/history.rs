@@ -64,8 +64,8 @@ impl History {
     /// new sample is taken first when one is due.
     pub async fn of(&self, volume_id: &str, after_ms: u64, attached_node: Option<&Node>) -> Bytes {
         let read_ms = self.series.lock().await.get(volume_id).map_or(0, Series::read_ms);
-        if let Some(attached_node) =
-            attached_node.filter(|_| unix_ms().abs_diff(read_ms) >= WATCHED_MS)
+        if let Some(attached_node) = attached_node
+            && unix_ms().abs_diff(read_ms) >= WATCHED_MS
         {
             self.read(core::slice::from_ref(attached_node), |id| id == volume_id).await;
         }

@@ -15,7 +15,7 @@ use tokio::time::{Duration, Instant};
 
 /// An observation is reused for this long after it ended.
 const REUSE_WINDOW: Duration = Duration::from_millis(900);
-/// The same for the space of volumes and snapshots, which every node has to list.
+/// The space of volumes and snapshots is reused for this long, because every node has to list it.
 const SPACE_REUSE_WINDOW: Duration = Duration::from_secs(4);
 
 /// One observation, with its health assessment.

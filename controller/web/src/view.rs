@@ -41,7 +41,7 @@ fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
     let reason = verdict.reasons.iter().find(|reason| reason.node == Some(node.node));
     let report = seen.report(node.node);
     let pools: Vec<_> =
-        node.pools_with(report).iter().map(|it| pool(it, report.is_some())).collect();
+        node.pools_with(report).iter().map(|record| pool(record, report.is_some())).collect();
     json!({
         "node": node.node,
         "name": node.name,
@@ -159,8 +159,10 @@ fn row(volume: &Volume, trouble: Option<Condition>) -> Row<'_> {
         in_sync: in_sync(volume),
         backup_unix_ms: volume.backup_unix_ms,
         trouble: trouble
-            .filter(|it| !matches!(it, Condition::UnderReplicated | Condition::TooFewNodes))
-            .map(|it| it.cause().symptom),
+            .filter(|condition| {
+                !matches!(condition, Condition::UnderReplicated | Condition::TooFewNodes)
+            })
+            .map(|condition| condition.cause().symptom),
         replicas: volume.replicas.iter().map(cell).collect(),
     }
 }

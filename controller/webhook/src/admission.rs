@@ -52,8 +52,11 @@ impl Candidate {
             .is_some_and(|value| value == PLACEMENT_DISABLED);
         let placed = !view.node.is_empty()
             || matches!(view.controller.as_deref(), Some("DaemonSet" | "Node"));
+        if disabled || placed || view.claims.is_empty() {
+            return None;
+        }
         let spec = PodSpec { volumes: None, ..pod.spec.unwrap_or_default() };
-        (!disabled && !placed && !view.claims.is_empty()).then_some(Self { view, spec })
+        Some(Self { view, spec })
     }
 
     /// Computes the pod's placement. `others` are the pods of its namespace.
@@ -98,8 +101,11 @@ fn patch(pod: &Value, advice: &Advice) -> Vec<Value> {
         match required["nodeSelectorTerms"].as_array_mut().filter(|terms| !terms.is_empty()) {
             // The terms are ORed, so each of them must name the node.
             Some(terms) => {
-                let terms = terms.iter_mut().filter(|term| selects(term));
-                terms.for_each(|term| push(&mut term["matchFields"], named(node)));
+                for term in terms {
+                    if selects(term) {
+                        push(&mut term["matchFields"], named(node));
+                    }
+                }
             }
             None => *required = json!({ "nodeSelectorTerms": [{ "matchFields": [named(node)] }] }),
         }

@@ -44,10 +44,13 @@ pub fn advise(pod: &PodView, spec: &PodSpec, others: &[PodView], view: &View) ->
         // node where another pod already waits for the volume, even if this pod does not fit there:
         // the waiting pod would starve if this one got the volume first.
         let home = match users.clone().find(|name| *name == attached) {
-            Some(home) => takes(home).then_some(home),
+            Some(home) if takes(home) => Some(home),
+            Some(_) => None,
             None => users.next(),
         };
-        homes.extend(home.map(str::to_owned));
+        if let Some(home) = home {
+            homes.insert(home.to_owned());
+        }
         let replicas = volume.replicas.iter().filter(|replica| can_serve(replica));
         for name in replicas.map(|replica| replica.node_name.as_str()).filter(|name| takes(name)) {
             favour(name, REPLICA_WEIGHT);
@@ -157,7 +160,7 @@ pub(crate) mod tests {
             claims: k8s::Claims::from(["data", "more"].map(claim)).into(),
             volumes: [volume("data", ["n1", "n2"], "n1"), volume("more", ["n2", "n3"], "")]
                 .into_iter()
-                .map(|it| (it.volume_id.clone(), it))
+                .map(|volume| (volume.volume_id.clone(), volume))
                 .collect(),
         }
     }

@@ -16,9 +16,12 @@ pub fn fits(spec: &PodSpec, name: &str, node: &NodeView) -> bool {
         value: String::new(),
         effect: "NoSchedule".to_owned(),
     };
-    let mut taints = node.taints.iter().chain(node.cordoned.then_some(&cordon));
-    taints.all(|taint| tolerations.iter().any(|toleration| tolerates(toleration, taint)))
-        && AllowedNodes::of(spec).contains(name, &node.labels)
+    let is_tolerated =
+        |taint: &TaintView| tolerations.iter().any(|toleration| tolerates(toleration, taint));
+    if node.cordoned && !is_tolerated(&cordon) {
+        return false;
+    }
+    node.taints.iter().all(is_tolerated) && AllowedNodes::of(spec).contains(name, &node.labels)
 }
 
 fn tolerates(toleration: &Toleration, taint: &TaintView) -> bool {

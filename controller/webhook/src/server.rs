@@ -165,7 +165,10 @@ impl Placement {
         loop {
             if created.elapsed() >= RENEW_AFTER {
                 match Identity::new(&name) {
-                    Ok(renewed) => (identity, created) = (renewed, Instant::now()),
+                    Ok(renewed) => {
+                        identity = renewed;
+                        created = Instant::now();
+                    }
                     Err(error) => tracing::error!(%error, "cannot renew the webhook's certificate"),
                 }
             }

@@ -38,7 +38,8 @@ impl Placement {
         let mut checked = BTreeSet::new();
         loop {
             sleep(CHECK_INTERVAL).await;
-            let (Some(view), Some(pods)) = (self.view(), self.pods()) else { continue };
+            let Some(view) = self.view() else { continue };
+            let Some(pods) = self.pods() else { continue };
             let before = core::mem::take(&mut checked);
             for pod in pods {
                 if before.contains(&pod.id.uid) || self.check(&pod, &view).await {

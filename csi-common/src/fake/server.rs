@@ -177,7 +177,8 @@ impl Control for FakeControl {
         volume.priority_io = request.priority_io;
         volume.placement = request.placement;
         volume.allowed = request.allowed;
-        (volume.group, volume.group_exclusive) = (request.group, request.group_exclusive);
+        volume.group = request.group;
+        volume.group_exclusive = request.group_exclusive;
         volume.fs_type = request.fs_type;
         match request.source {
             Some(Source::SourceSnapshotId(id)) => volume.source_snapshot_id = id,

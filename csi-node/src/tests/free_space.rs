@@ -33,10 +33,7 @@ async fn check_limit(fs_type: &str, size: u64) {
     let mut known = Filesystems::new();
     let mut set_limit = async |mib: u64| {
         let table = MountTable::read().unwrap();
-        node.service
-            .limit_free_space(&table, &device, (mib * MIB, None), &mut known)
-            .await
-            .unwrap();
+        node.service.limit_free_space(&table, &device, mib * MIB, None, &mut known).await.unwrap();
     };
     let available = async || {
         let (usage, _) = node.stats(&volume, "stage").await.unwrap();

@@ -142,7 +142,7 @@ impl Role {
 async fn next_successor(listener: &UnixListener) -> UnixStream {
     loop {
         if let Ok((mut peer, _)) = listener.accept().await
-            && peer.peer_cred().is_ok_and(|it| it.uid() == geteuid().as_raw())
+            && peer.peer_cred().is_ok_and(|credentials| credentials.uid() == geteuid().as_raw())
             && peer.read_u8().await.is_ok()
         {
             return peer;

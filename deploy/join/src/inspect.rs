@@ -63,14 +63,13 @@ impl Contents {
     /// The device that says most about a node's past.
     #[must_use]
     pub fn most_telling(all: &[Self]) -> Self {
-        let rank = |it: &&Self| {
-            (
-                it.pool().is_some_and(|pool| !pool.is_empty()),
-                it.is_used(),
-                it.pool().is_some(),
-                matches!(it, Self::Unknown(_)),
-            )
+        let rank = |contents: &&Self| {
+            let has_data = contents.pool().is_some_and(|pool| !pool.is_empty());
+            let has_pool = contents.pool().is_some();
+            let may_have_pool = matches!(contents, Self::Unknown(_));
+            (has_data, contents.is_used(), has_pool, may_have_pool)
         };
+        // Reversed, so that the first of equally ranked devices wins.
         all.iter().rev().max_by_key(rank).cloned().unwrap_or(Self::NoPool)
     }
 

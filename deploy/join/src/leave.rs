@@ -78,7 +78,9 @@ impl Leave {
         }
         let configuration = self.configuration()?;
         // These go first, because an unmount would wait for their I/O.
-        configuration.iter().try_for_each(Configuration::delete_ublk_devices)?;
+        if let Some(configuration) = &configuration {
+            configuration.delete_ublk_devices()?;
+        }
         self.unmount()?;
         if let Some(configuration) = &configuration {
             for pool in &configuration.pools {

@@ -118,9 +118,7 @@ async fn run(arguments: Arguments) -> Result<()> {
         && node.identity.is_none()
         && !found.is_some_and(|registry| registry.is_decided())
     {
-        if let Some(Err(error)) =
-            places.iter().map(|(place, _)| place.prepare(true)).reduce(Result::or)
-        {
+        if let Err(error) = prepare_places(&places) {
             // The other nodes need not wait for this one.
             register(&arguments, &object, &node).await?;
             return Err(error);
@@ -258,6 +256,22 @@ async fn change(object: &Object, change: impl Fn(&mut Registry)) -> Result<Regis
     object.update(changed).await
 }
 
+/// Prepares every place, and creates missing files. Fails, with the last error, only if all of them do.
+fn prepare_places(places: &[(Place, Traits)]) -> Result<()> {
+    let mut is_any_usable = false;
+    let mut last_error = None;
+    for (place, _) in places {
+        match place.prepare(true) {
+            Ok(_) => is_any_usable = true,
+            Err(error) => last_error = Some(error),
+        }
+    }
+    match last_error {
+        Some(error) if !is_any_usable => Err(error),
+        _ => Ok(()),
+    }
+}
+
 /// Reads all devices, and tells `node` what they hold.
 fn read_pools(
     arguments: &Arguments,
@@ -286,12 +300,14 @@ fn former_pools(
     view: &GetClusterResponse,
     number: u64,
 ) -> Option<Vec<Pool>> {
-    if let Some(node) = view.nodes.iter().find(|it| it.node == number) {
+    if let Some(node) = view.nodes.iter().find(|node| node.node == number) {
         return Some(node.pools.clone());
     }
     let directory = &arguments.directory;
-    let paths =
-        files::configured_pools(directory).filter(|_| files::has_been_member(directory, number))?;
+    let paths = files::configured_pools(directory)?;
+    if !files::has_been_member(directory, number) {
+        return None;
+    }
     Some(paths.into_iter().map(|path| Pool { path, configured: true, ..Pool::default() }).collect())
 }
 
@@ -317,20 +333,27 @@ impl Preparation<'_> {
                 errors.push(error);
                 Some(place.path().to_owned())
             });
-            pools.extend(path.map(|path| PoolEntry { path, traits: traits.clone() }));
+            if let Some(path) = path {
+                pools.push(PoolEntry { path, traits: traits.clone() });
+            }
         }
         let had_pools = self.registry.nodes[&self.node.name].prepared
-            && self.recorded.is_none_or(|it| !it.is_empty());
+            && self.recorded.is_none_or(|recorded| !recorded.is_empty());
         let has_none = !had_pools && errors.len() == self.places.len();
-        errors.pop().filter(|_| has_none).map_or(Ok(pools), Err)
+        if has_none && let Some(error) = errors.pop() {
+            return Err(error);
+        }
+        Ok(pools)
     }
 
     /// Whether it is known that no pool was at `place`. Otherwise a blank disk is a failed one (R11).
     fn is_addition(&self, place: &Place) -> bool {
         self.recorded.is_some_and(|pools| match place {
             // The record has the name of the loop device, which changes.
-            Place::Loop(..) => pools.iter().filter(|it| it.configured).count() < self.places.len(),
-            _ => pools.iter().all(|it| place.path().as_os_str() != it.path.as_str()),
+            Place::Loop(..) => {
+                pools.iter().filter(|pool| pool.configured).count() < self.places.len()
+            }
+            _ => pools.iter().all(|pool| place.path().as_os_str() != pool.path.as_str()),
         })
     }
 
@@ -358,7 +381,10 @@ impl Preparation<'_> {
             anyhow::Ok(Contents::read(&arguments.replicator, &device))
         };
         if let Some(pool) = contents.pool().filter(|pool| pool.cluster != registry.cluster) {
-            *contents = if pool.is_empty() && registry.own_identity(node).is_none() {
+            // Another cluster's pool is wiped only if it certainly holds no replica, and only for a
+            // node that is not a member yet: a member may merely have been given the wrong disk.
+            let may_wipe = pool.is_empty() && registry.own_identity(node).is_none();
+            *contents = if may_wipe {
                 run(&["wipe", "--cluster", &pool.cluster.to_string()])?
             } else {
                 Contents::Unknown("it belongs to another cluster".into())

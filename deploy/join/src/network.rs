@@ -18,8 +18,13 @@ impl FromStr for Subnet {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse = || {
             let (address, prefix) = text.split_once('/')?;
-            let (address, prefix): (IpAddr, u32) = (address.parse().ok()?, prefix.parse().ok()?);
-            (prefix <= if address.is_ipv4() { 32 } else { 128 }).then_some(Self { address, prefix })
+            let address: IpAddr = address.parse().ok()?;
+            let prefix: u32 = prefix.parse().ok()?;
+            let address_bits = if address.is_ipv4() { 32 } else { 128 };
+            if prefix > address_bits {
+                return None;
+            }
+            Some(Self { address, prefix })
         };
         parse().ok_or("accepted: a subnet such as 10.20.0.0/24 or fd00:20::/64")
     }
@@ -43,11 +48,12 @@ impl Subnet {
         let interfaces = nix::ifaddrs::getifaddrs().context("listing the node's addresses")?;
         let addresses = interfaces.filter_map(|interface| {
             let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
-            v4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
+            let v4 = address.as_sockaddr_in().map(|socket| IpAddr::V4(socket.ip()));
+            v4.or_else(|| address.as_sockaddr_in6().map(|socket| IpAddr::V6(socket.ip())))
         });
         let addresses: Vec<IpAddr> = addresses.collect();
-        let found = [&preferred].into_iter().chain(&addresses).find(|it| self.contains(**it));
+        let found =
+            [&preferred].into_iter().chain(&addresses).find(|address| self.contains(**address));
         found.copied().with_context(|| {
             ErrorCode::RequirementMissing.tag(format!(
                 "storageNetwork {}/{} contains none of this node's addresses {addresses:?}; add \

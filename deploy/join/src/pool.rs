@@ -167,7 +167,9 @@ fn create_file(path: &Path, size: FileSize, create: bool) -> Result<()> {
         return Ok(());
     }
     ensure!(create, "the pool's file {} existed before and is gone", path.display());
-    path.parent().map(std::fs::create_dir_all).transpose()?;
+    if let Some(directory) = path.parent() {
+        std::fs::create_dir_all(directory)?;
+    }
     size.create(path)
 }
 

@@ -159,7 +159,8 @@ impl Registry {
             let mut numbers: Vec<u64> = eligible.map(|entry| entry.number).collect();
             numbers.sort_unstable_by_key(|number| (*number != here, *number));
             let possible = voter_count.min(numbers.len());
-            numbers.truncate(INITIAL_VOTERS.into_iter().rfind(|n| *n <= possible).unwrap_or(0));
+            let accepted_count = INITIAL_VOTERS.into_iter().rfind(|count| *count <= possible);
+            numbers.truncate(accepted_count.unwrap_or(0));
             numbers.sort_unstable();
             registry.initial_voters = numbers;
         }
@@ -289,11 +290,18 @@ impl Registry {
         if !has_state && !own.initial_voters.is_empty() {
             // This list defines the voters, so it must be identical on all of them.
             peers.retain(|(number, _)| own.initial_voters.contains(number));
-            return (peers.len() == own.initial_voters.len()).then_some(peers);
+            if peers.len() != own.initial_voters.len() {
+                return None;
+            }
+            return Some(peers);
         }
         let here = &self.nodes.get(&own.name)?.address;
         peers.retain(|(number, address)| *number != own.number && address != here);
         let only_node = !self.recreated && self.nodes.len() == 1;
-        (has_state || only_node || !peers.is_empty()).then_some(peers)
+        if peers.is_empty() && !has_state && !only_node {
+            // The replicator would bootstrap a second cluster.
+            return None;
+        }
+        Some(peers)
     }
 }

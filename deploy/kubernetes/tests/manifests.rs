@@ -423,7 +423,8 @@ fn pod_settings_reach_every_pod() {
         "--set imagePullSecrets[0].name=s,nodeSelector.a=b,podLabels.a=b,podAnnotations.a=b \
          --set node.tolerations[0].key=t,controller.tolerations[0].key=t",
     );
-    let pods: Vec<_> = documents.iter().filter_map(|it| it.pointer("/spec/template")).collect();
+    let pods: Vec<_> =
+        documents.iter().filter_map(|document| document.pointer("/spec/template")).collect();
     assert_eq!(pods.len(), 5);
     for pod in pods {
         for (pointer, expected) in [
@@ -546,7 +547,8 @@ fn port_of_the_guards_exists_only_with_drain_protection() {
     for (enabled, expected) in [(true, vec![443, 7430]), (false, vec![443])] {
         let all = documents_with(&format!("--set drainProtection.enabled={enabled}"));
         let mut services = all.iter().filter(|document| kind(document) == "Service");
-        let service = services.find(|it| it["metadata"]["name"] == "holdfast-placement").unwrap();
+        let service =
+            services.find(|service| service["metadata"]["name"] == "holdfast-placement").unwrap();
         let ports = service["spec"]["ports"].as_array().unwrap();
         let numbers: Vec<_> = ports.iter().map(|port| port["port"].as_u64().unwrap()).collect();
         assert_eq!(numbers, expected);

@@ -10,7 +10,11 @@ fn advice_names_only_steps_that_work() {
     // What the advice must contain, and what it must not.
     let cases: &[(Damage, &str, &str)] = &[
         (|_| {}, "remove n2 --force", "add a node"),
-        (|s| s.cluster.volumes[0].replicas.retain(|it| it.node == 2), "Start n2", "--force"),
+        (
+            |s| s.cluster.volumes[0].replicas.retain(|replica| replica.node == 2),
+            "Start n2",
+            "--force",
+        ),
         (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
         (|s| s.leader_error = Some("no leader".into()), "Repair the network", "recover"),
         (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
@@ -40,7 +44,7 @@ fn advice_names_only_steps_that_work() {
         let mut seen = healthy();
         take_down(&mut seen, 2);
         damage(&mut seen);
-        let advice: String = assess(&seen).reasons.into_iter().map(|it| it.next).collect();
+        let advice: String = assess(&seen).reasons.into_iter().map(|reason| reason.next).collect();
         assert!(advice.contains(wanted) && !advice.contains(wrong), "{wanted}: {advice}");
     }
 }

@@ -18,11 +18,12 @@ impl Case<'_> {
         let name = format!("{} {}", text(object, "/kind"), full_name(object));
         let state = text(object, "/status/state").to_lowercase();
         let error = text(object, "/status/error");
-        let row = match (object["kind"] == "BackupTarget", error) {
-            (true, _) => table::TARGET_FAILS,
-            (false, error) if error.starts_with("spec.") => table::SCHEDULE_INVALID,
-            (false, error) if error.starts_with("target ") => table::TARGET_FAILS,
-            (false, _) => table::SCHEDULE_FAILS,
+        let row = if object["kind"] == "BackupTarget" || error.starts_with("target ") {
+            table::TARGET_FAILS
+        } else if error.starts_with("spec.") {
+            table::SCHEDULE_INVALID
+        } else {
+            table::SCHEDULE_FAILS
         };
         let target = object["spec"]["target"].as_str().unwrap_or(text(object, "/metadata/name"));
         let finding = if !error.is_empty() {

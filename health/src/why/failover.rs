@@ -36,9 +36,9 @@ impl Case<'_> {
         }
         let mut facts =
             vec![format!("it was fenced off {node}, which is down, and no new pod uses it")];
-        facts.extend(controller(claim).map(|owner| {
-            format!("it belongs to {} {}", text(owner, "/kind"), text(owner, "/name"))
-        }));
+        if let Some(owner) = controller(claim) {
+            facts.push(format!("it belongs to {} {}", text(owner, "/kind"), text(owner, "/name")));
+        }
         let operator = &claim["metadata"]["labels"]["app.kubernetes.io/managed-by"];
         let is_stranded_operator = |pod: &&Value| {
             operator.is_string()
@@ -55,9 +55,15 @@ impl Case<'_> {
     /// Explains a pod that would fail over, but for a claim with a single replica.
     pub(super) fn cannot_fail_over(&self, pod: &Value, claims: &[&Value]) -> Option<Finding> {
         let opted_out = pod["metadata"]["annotations"]["holdfast.dev/failover"] == "disabled";
-        controller(pod).filter(|owner| !opted_out && owner["kind"] != "DaemonSet")?;
+        let owner = controller(pod)?;
+        if opted_out || owner["kind"] == "DaemonSet" {
+            return None;
+        }
         let replicas = |claim: &Value| self.volume_of(claim).map(|volume| volume.repl);
-        claims.iter().find(|claim| replicas(claim) > Some(1))?;
+        let has_replicated_claim = claims.iter().any(|claim| replicas(claim) > Some(1));
+        if !has_replicated_claim {
+            return None;
+        }
         let single = full_name(claims.iter().find(|claim| replicas(claim) == Some(1))?);
         let facts = format!("it cannot fail over, because claim {single} has only one replica");
         Some(Finding::new(table::CANNOT_FAIL_OVER, facts))

@@ -92,8 +92,10 @@ impl Case<'_> {
 /// A key that the driver does not report, if every alternative in `allowedTopologies` has one.
 fn foreign_topology_key(class: &Value) -> Option<&str> {
     let mut terms = items(class, "/allowedTopologies").iter().map(|term| {
-        let mut keys = items(term, "/matchLabelExpressions").iter().map(|it| text(it, "/key"));
+        let mut keys =
+            items(term, "/matchLabelExpressions").iter().map(|expression| text(expression, "/key"));
         keys.find(|key| ![TOPOLOGY_NODE, TOPOLOGY_ZONE].contains(key))
     });
-    terms.next()?.filter(|_| terms.all(|key| key.is_some()))
+    let first_key = terms.next().flatten()?;
+    if terms.all(|key| key.is_some()) { Some(first_key) } else { None }
 }

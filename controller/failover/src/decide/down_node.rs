@@ -16,7 +16,7 @@ impl<'a> Round<'a> {
         let observed = self.observed;
         let view = observed.nodes.get(name).cloned().unwrap_or_default();
         let forced = view.out_of_service;
-        if let Some((down, all)) = observed.too_many_down().filter(|_| !forced) {
+        if !forced && let Some((down, all)) = observed.too_many_down() {
             let text = format!(
                 "{down} of {all} nodes are down: no pod is moved until fewer than half are"
             );
@@ -69,18 +69,21 @@ impl<'a> Round<'a> {
         let mut volumes = self.available_volumes(pod).map_err(Blocked::Wait)?;
         let last_fence = |volume: &&Volume| self.memory.fences.get(&volume.volume_id);
         // A pod that has lost a volume, or is being deleted, gains nothing if its node returns.
-        let crashed =
-            volumes.iter().filter_map(last_fence).any(|it| it.node == node && it.stranding);
+        let crashed = volumes
+            .iter()
+            .filter_map(last_fence)
+            .any(|fence| fence.node == node && fence.stranding);
         if !forced && !crashed && !pod.terminating {
             self.check_waits_for_node(pod, node)?;
         }
         volumes.retain(|volume| volume.attached_node_name == node);
-        let recent =
-            |volume: &&&Volume| last_fence(volume).is_some_and(|it| self.now < it.at + HYSTERESIS);
-        match volumes.iter().find(recent).filter(|_| !forced) {
-            Some(volume) => Err(Blocked::Wait(Waiting::Hysteresis(volume.volume_id.clone()))),
-            None => Ok(volumes),
+        let recent = |volume: &&&Volume| {
+            last_fence(volume).is_some_and(|fence| self.now < fence.at + HYSTERESIS)
+        };
+        if !forced && let Some(volume) = volumes.iter().find(recent) {
+            return Err(Blocked::Wait(Waiting::Hysteresis(volume.volume_id.clone())));
         }
+        Ok(volumes)
     }
 
     /// The pod's Holdfast volumes, if another node could attach all of them.
@@ -91,7 +94,8 @@ impl<'a> Round<'a> {
             let claim = observed.claims.get(&(pod.id.namespace.clone(), name.clone()));
             let claim = claim.ok_or_else(|| Waiting::Claim(name.clone()))?;
             let Backing::Holdfast(id) = &claim.backing else { continue };
-            let volume = observed.volume(id).filter(|it| it.state() != VolumeState::Unspecified);
+            let volume =
+                observed.volume(id).filter(|volume| volume.state() != VolumeState::Unspecified);
             let volume = volume.ok_or_else(|| Waiting::Unknown(id.clone()))?;
             if !observed.has_live_replica(volume) {
                 return Err(Waiting::NoLiveReplica(format!("{id} (claim {name})")));

@@ -39,8 +39,10 @@ fn volume(id: &str, on: &[u64]) -> Volume {
 fn hold(volume: &mut Volume, node: u64) {
     volume.state = VolumeState::Attached.into();
     volume.epoch += 1;
-    (volume.attached_node, volume.attached_node_name) = (node, format!("n{node}"));
-    (volume.fenced_node, volume.fenced_node_name) = (0, String::new());
+    volume.attached_node = node;
+    volume.attached_node_name = format!("n{node}");
+    volume.fenced_node = 0;
+    volume.fenced_node_name = String::new();
     volume.fence_sealed_by.clear();
     volume.fence_sealed_by_node.clear();
 }
@@ -455,7 +457,7 @@ fn pod_with_a_dead_mount_is_recreated() {
                 v1(o)
                     .replicas
                     .iter_mut()
-                    .for_each(|it| it.set_status(client::api::ReplicaStatus::Down))
+                    .for_each(|replica| replica.set_status(client::api::ReplicaStatus::Down))
             },
             "delete pg-0",
         ),

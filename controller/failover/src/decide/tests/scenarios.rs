@@ -70,7 +70,8 @@ fn second_failover_within_a_minute_is_delayed() {
                 120,
                 |o| {
                     o.cluster.nodes[1].state = NodeState::Down.into();
-                    (o.cluster.leader, o.here) = (3, "n3".into());
+                    o.cluster.leader = 3;
+                    o.here = "n3".into();
                     o.pods.insert("n2".into(), vec![pod("pg-0", &["data"])]);
                     fence(v1(o));
                     seal(v1(o), 1);

@@ -44,7 +44,8 @@ use types::{Instant, IoError, REGION};
 /// use types::{BlockOp, Buf, Epoch, Instant, IoId, IsrVersion, NodeId, ReplicaId};
 /// use wire::{Reply, Request, SealInfo};
 ///
-/// let (epoch, size) = (Epoch(1), 1 << 30);
+/// let epoch = Epoch(1);
+/// let size = 1 << 30;
 /// let member = |node: u8| MemberSpec {
 ///     replica: ReplicaId::from_bytes([node; 16]),
 ///     incarnation: Default::default(),

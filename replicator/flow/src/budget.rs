@@ -107,7 +107,8 @@ impl RebuildBudget {
             if second(now) != second(self.since) {
                 self.volumes = [BTreeSet::from([volume]), core::mem::take(&mut self.volumes[0])];
             }
-            (self.since, self.requested) = (now, 0);
+            self.since = now;
+            self.requested = 0;
         }
         if joined || elapsed >= REBUILD_INTERVAL {
             let volumes = self.volumes[0].union(&self.volumes[1]).count() as u64;

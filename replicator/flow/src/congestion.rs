@@ -78,7 +78,8 @@ impl Congestion {
     pub(crate) fn delivered(
         &mut self,
         now: Instant,
-        (bytes, in_flight): (u64, u64),
+        bytes: u64,
+        in_flight: u64,
         round_trip: Duration,
         interactive: bool,
     ) {
@@ -126,13 +127,16 @@ impl Congestion {
         let starved = self.window.0 < 2 * MIN_WINDOW && now.since(self.on_time) >= REBASE_TIMEOUT;
         if starved || shortest > 2 * target.max(FAST_DELAY) {
             // The next drain is due at once, in case the queue was our own after all.
-            (self.base, self.on_time, self.drained) = (shortest, now, None);
+            self.base = shortest;
+            self.on_time = now;
+            self.drained = None;
         }
     }
 
     /// Records that a connection has had to wait for a retransmission.
     pub(crate) fn lost(&mut self, now: Instant) {
-        (self.fast, self.delivered) = (false, (0, now.after(LOSS_MEMORY)));
+        self.fast = false;
+        self.delivered = (0, now.after(LOSS_MEMORY));
     }
 
     /// Whether the path should run empty now. A long base may include a queue that has since become

@@ -150,10 +150,12 @@ impl Link {
             self.unflushed += cost;
         }
         let streaming = kind == Kind::Write && self.unflushed > SMALL_UNFLUSHED;
-        let lane = match small {
-            true if self.small <= SMALL_DEPTH && !streaming => Lane::Small,
-            _ if background => Lane::Background,
-            _ => Lane::Bulk,
+        let lane = if small && self.small <= SMALL_DEPTH && !streaming {
+            Lane::Small
+        } else if background {
+            Lane::Background
+        } else {
+            Lane::Bulk
         };
         Label { class: Class::Queued(lane), kind, cost, small, excess: false }
     }

@@ -162,17 +162,22 @@ impl<T: Clone> Path<T> {
     /// The peer has received the oldest marker of `link`. `interactive` tells whether an application
     /// on either node waits for small I/O. Returns false if the link has no marker.
     pub fn acknowledged(&mut self, now: Instant, link: u64, interactive: bool) -> bool {
-        let take =
-            |from: &mut VecDeque<Marker>| from.remove(from.iter().position(|it| it.link == link)?);
-        let marker = take(&mut self.overdue).or_else(|| {
-            take(&mut self.markers)
-                .inspect(|it| self.loads[usize::from(it.small)].marked -= it.bytes)
-        });
-        let Some(Marker { bytes, in_flight, sent, .. }) = marker else { return false };
+        let take = |from: &mut VecDeque<Marker>| {
+            let position = from.iter().position(|marker| marker.link == link)?;
+            from.remove(position)
+        };
+        let marker = if let Some(overdue) = take(&mut self.overdue) {
+            overdue
+        } else {
+            let Some(marker) = take(&mut self.markers) else { return false };
+            self.loads[usize::from(marker.small)].marked -= marker.bytes;
+            marker
+        };
+        let Marker { bytes, in_flight, sent, .. } = marker;
         let round_trip = now.since(sent);
         self.smoothed = Some(self.smoothed.map_or(round_trip, |old| (old * 7 + round_trip) / 8));
         self.newest = self.newest.max(sent);
-        self.congestion.delivered(now, (bytes, in_flight), round_trip, interactive);
+        self.congestion.delivered(now, bytes, in_flight, round_trip, interactive);
         self.draining |= self.congestion.drain_if_due(now);
         true
     }

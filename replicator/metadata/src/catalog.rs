@@ -65,9 +65,9 @@ impl Catalog {
             (amendment, rest) = take(rest)?;
             catalog.applied = amendment.applied;
             let entries = amendment.entries.into_iter();
-            catalog
-                .volumes
-                .extend(entries.map(|it| (it.volume.volume, CatalogEntry { applied: base, ..it })));
+            catalog.volumes.extend(
+                entries.map(|entry| (entry.volume.volume, CatalogEntry { applied: base, ..entry })),
+            );
         }
         for entry in catalog.volumes.values_mut().filter(|entry| entry.applied == base) {
             entry.applied = catalog.applied;

@@ -47,6 +47,9 @@ impl fmt::Display for Constraints {
         let allowed = self.allowed.iter().map(words).collect::<Vec<_>>().join(" or ");
         f.write_str(if allowed.is_empty() { "any node" } else { &allowed })?;
         let kind = if self.exclusive { "exclusive group" } else { "group" };
-        self.group.iter().try_for_each(|group| write!(f, ", {kind} {group}"))
+        if let Some(group) = &self.group {
+            write!(f, ", {kind} {group}")?;
+        }
+        Ok(())
     }
 }

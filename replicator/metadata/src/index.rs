@@ -126,7 +126,9 @@ impl Record for Volume {
                 VolumeKey::Source(revert.undo),
             ]);
         }
-        keys.extend((self.lifecycle == Lifecycle::Populating).then_some(VolumeKey::Populating));
+        if self.lifecycle == Lifecycle::Populating {
+            keys.push(VolumeKey::Populating);
+        }
         keys.extend(self.attachment.attached_node().map(VolumeKey::AttachedTo));
         if self.internal || matches!(self.attachment, Attachment::Fenced { sealed: None, .. }) {
             keys.push(VolumeKey::Supervised);
@@ -135,10 +137,12 @@ impl Record for Volume {
     }
 
     fn tally(totals: &mut VolumeTotals, old: Option<&Self>, new: Option<&Self>) {
-        let [was, is] =
-            [old, new].map(|it| it.is_some_and(|it| it.lifecycle == Lifecycle::SnapshotsOnly));
+        let is_snapshots_only = |volume: &Self| volume.lifecycle == Lifecycle::SnapshotsOnly;
+        let was = old.is_some_and(is_snapshots_only);
+        let is = new.is_some_and(is_snapshots_only);
         totals.snapshots_only = totals.snapshots_only + usize::from(is) - usize::from(was);
-        let [old, new] = [old, new].map(|it| Vec::from_iter(it.into_iter().flat_map(Self::shares)));
+        let old = Vec::from_iter(old.into_iter().flat_map(Self::shares));
+        let new = Vec::from_iter(new.into_iter().flat_map(Self::shares));
         if old == new {
             return;
         }
@@ -167,7 +171,9 @@ impl Record for Snapshot {
 
     fn keys(&self) -> Vec<SnapshotKey> {
         let mut keys = vec![SnapshotKey::Volume(self.volume)];
-        keys.extend(self.is_visible().then(|| SnapshotKey::Name(self.name.clone())));
+        if self.is_visible() {
+            keys.push(SnapshotKey::Name(self.name.clone()));
+        }
         if let Some(group) = &self.group {
             keys.extend([SnapshotKey::Group(group.id), SnapshotKey::GroupName(group.name.clone())]);
         }

@@ -126,7 +126,7 @@ pub fn group_replicas(
     state
         .volumes
         .find(VolumeKey::Group(group.clone(), node))
-        .filter(|it| Some(it.volume) != own)
+        .filter(|other| Some(other.volume) != own)
         .count()
 }
 
@@ -164,7 +164,9 @@ pub fn eligible(state: &State, request: &Request) -> impl Iterator<Item = Locati
         .filter(|(node, pool)| {
             !request.exclude.contains(&node.node) && !request.exclude_pools.contains(&pool.id)
         })
-        .filter(|it| ineligible(state, *it, &request.constraints, request.volume).is_none())
+        .filter(|candidate| {
+            ineligible(state, *candidate, &request.constraints, request.volume).is_none()
+        })
         .map(|(node, pool)| node.location(pool))
 }
 
@@ -302,8 +304,9 @@ fn choose(
     while chosen.len() < request.repl as usize {
         let best = || fitting.iter().min_by_key(|at| rank(state, request, &chosen, **at));
         let at = next.take().or_else(|| best().copied())?;
-        fitting
-            .retain(|it| it.node != at.node && works(at.node, it.node) && works(it.node, at.node));
+        fitting.retain(|other| {
+            other.node != at.node && works(at.node, other.node) && works(other.node, at.node)
+        });
         chosen.push(at);
     }
     Some(chosen)
@@ -362,11 +365,13 @@ pub fn capacity(state: &State, repl: u32, node: Option<NodeId>, free: &Free) -> 
         by_node(&headrooms(state, &Request { free: free.clone(), ..Request::default() }));
     let among = |nodes: &[(NodeId, Capacity)], repl: u32| Capacity {
         available: spread(nodes, repl),
-        maximum_volume: nodes.get(repl as usize - 1).map_or(0, |(_, it)| it.maximum_volume),
+        maximum_volume: nodes
+            .get(repl as usize - 1)
+            .map_or(0, |(_, capacity)| capacity.maximum_volume),
     };
     let Some(node) = node else { return among(&nodes, repl) };
     // Every volume has a replica on this node, so its headroom bounds both figures.
-    let Some(at) = nodes.iter().position(|(it, _)| *it == node) else {
+    let Some(at) = nodes.iter().position(|(id, _)| *id == node) else {
         return Capacity::default();
     };
     let (_, here) = nodes.remove(at);
@@ -381,11 +386,13 @@ pub fn capacity(state: &State, repl: u32, node: Option<NodeId>, free: &Free) -> 
 /// need `repl * T` bytes, of which no node can contribute more than T.
 fn spread(nodes: &[(NodeId, Capacity)], repl: u32) -> u64 {
     let fits = |total: u64| {
-        let sum: u128 = nodes.iter().map(|(_, it)| u128::from(it.available.min(total))).sum();
+        let sum: u128 =
+            nodes.iter().map(|(_, capacity)| u128::from(capacity.available.min(total))).sum();
         sum >= u128::from(repl) * u128::from(total)
     };
     let mut low = 0;
-    let mut high = nodes.iter().fold(0u64, |sum, (_, it)| sum.saturating_add(it.available));
+    let mut high =
+        nodes.iter().fold(0u64, |sum, (_, capacity)| sum.saturating_add(capacity.available));
     while low < high {
         let middle = low + (high - low).div_ceil(2);
         if fits(middle) { low = middle } else { high = middle - 1 }

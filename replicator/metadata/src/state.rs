@@ -300,7 +300,9 @@ impl Volume {
     #[must_use]
     pub fn degraded(&self) -> bool {
         let in_sync = || self.isr.iter().filter_map(|id| self.replicas.get(id));
-        let first = |r: &&Replica| !in_sync().any(|it| it.node == r.node && it.replica < r.replica);
+        let first = |r: &&Replica| {
+            !in_sync().any(|other| other.node == r.node && other.replica < r.replica)
+        };
         self.is_replicated() && in_sync().filter(first).count() < self.repl as usize
     }
 
@@ -319,8 +321,8 @@ impl Volume {
     #[must_use]
     pub fn reverting_to(&self) -> Option<SnapshotId> {
         self.revert
-            .filter(|it| it.done.is_none() && self.lifecycle == Lifecycle::Live)
-            .map(|it| it.to)
+            .filter(|revert| revert.done.is_none() && self.lifecycle == Lifecycle::Live)
+            .map(|revert| revert.to)
     }
 
     /// Whether the volume is deleted from a user's point of view.
@@ -516,7 +518,8 @@ impl State {
     /// The newest cluster version that all members support, including those that are down.
     #[must_use]
     pub fn attainable_version(&self) -> ClusterVersion {
-        let newest = |id| self.nodes.get(&id).map_or(self.version, |it| it.build.versions.newest);
+        let newest =
+            |id| self.nodes.get(&id).map_or(self.version, |node| node.build.versions.newest);
         self.members().map(newest).min().unwrap_or_default().max(self.version)
     }
 
@@ -556,8 +559,9 @@ impl State {
     /// The replica in pool `at` from which `snapshot` can be cloned.
     #[must_use]
     pub fn clone_source(&self, snapshot: SnapshotId, at: Location) -> Option<ReplicaId> {
-        let is_there =
-            |(_, it): (_, &Replica)| it.location() == at && it.state == ReplicaState::Ready;
+        let is_there = |(_, replica): (_, &Replica)| {
+            replica.location() == at && replica.state == ReplicaState::Ready
+        };
         self.snapshots
             .get(&snapshot)?
             .replicas

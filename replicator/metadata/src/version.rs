@@ -64,7 +64,10 @@ impl Versions {
     }
 
     pub(crate) fn check(self, cluster: ClusterVersion) -> Result<(), UnsupportedVersion> {
-        self.contains(cluster).then_some(()).ok_or(UnsupportedVersion { cluster, supported: self })
+        if !self.contains(cluster) {
+            return Err(UnsupportedVersion { cluster, supported: self });
+        }
+        Ok(())
     }
 
     /// Checks the version of an encoded state or catalog, even if this build cannot decode the rest.

@@ -111,7 +111,7 @@ pub fn usage(pools: &Pools, at: Location) -> Option<&Pool> {
 #[must_use]
 pub fn free(pools: &Pools) -> Free {
     let all = pools.iter().flat_map(|(&node, pools)| {
-        pools.iter().map(move |(&pool, it)| (Location { node, pool }, it))
+        pools.iter().map(move |(&pool, usage)| (Location { node, pool }, usage))
     });
     all.map(|(at, pool)| (at, pool.free.saturating_sub(pool.reserve))).collect()
 }

@@ -64,23 +64,34 @@ pub fn update(
 /// to keep what the state has forgotten but the pool may still hold.
 #[must_use]
 pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment> {
-    let changes = state
-        .changes_since(stored.applied)
-        .filter(|changes| changes.nodes.is_empty() && stored.version == state.version)?;
+    let changes = state.changes_since(stored.applied)?;
+    if !changes.nodes.is_empty() || stored.version != state.version {
+        return None;
+    }
     let mut entries = Vec::new();
     for id in &changes.volumes {
-        let volume =
-            state.volumes.get(id).filter(|it| it.replicas.values().any(|r| r.location() == at));
+        let volume = state
+            .volumes
+            .get(id)
+            .filter(|volume| volume.replicas.values().any(|r| r.location() == at));
         if let Some(before) = stored.volumes.get(id) {
             let volume = volume?;
-            let mut replicas = before.volume.replicas.values().filter(|it| it.pool == at.pool);
-            let only_grows = replicas.all(|it| volume.replicas.contains_key(&it.replica))
-                && before.snapshots.iter().all(|it| state.snapshots.contains_key(&it.snapshot))
+            let mut replicas =
+                before.volume.replicas.values().filter(|replica| replica.pool == at.pool);
+            let only_grows = replicas.all(|replica| volume.replicas.contains_key(&replica.replica))
+                && before
+                    .snapshots
+                    .iter()
+                    .all(|snapshot| state.snapshots.contains_key(&snapshot.snapshot))
                 && before.key.as_ref() == state.keys.get(id)
                 && stored.orphans.values().all(|orphan| orphan.volume.volume != *id);
-            only_grows.then_some(())?;
+            if !only_grows {
+                return None;
+            }
         }
-        entries.extend(volume.map(|volume| describe(state, volume, stored, &[])));
+        if let Some(volume) = volume {
+            entries.push(describe(state, volume, stored, &[]));
+        }
     }
     Some(Amendment { applied: state.applied, entries })
 }
@@ -147,7 +158,11 @@ mod tests {
                 panic!("row {row}")
             };
             let amendment = amend(&cluster.state, at, &stored);
-            assert_eq!(amendment.as_ref().map(|it| it.entries.len()), expected, "row {row}");
+            assert_eq!(
+                amendment.as_ref().map(|amendment| amendment.entries.len()),
+                expected,
+                "row {row}"
+            );
             match amendment {
                 Some(amendment) => bytes.extend(encode(&amendment).unwrap()),
                 None => bytes = encode(&whole).unwrap(),

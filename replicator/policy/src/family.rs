@@ -71,10 +71,10 @@ impl<'s> Family<'s> {
             Some((replica.replica, pool, *pool.shares.replicas.get(&replica.replica)?))
         });
         let best = reported.max_by_key(|(_, _, share)| share.most);
-        let Some((own, pool, share)) = best.filter(|_| state.version >= ClusterVersion::INTEGRITY)
-        else {
+        let Some((own, pool, share)) = best else { return family };
+        if state.version < ClusterVersion::INTEGRITY {
             return family;
-        };
+        }
 
         let threshold = pool.allocated.get(&own).map_or(0, |bytes| bytes / NEGLIGIBLE);
         for (replica, other) in &pool.shares.replicas {
@@ -146,7 +146,8 @@ impl<'s> Family<'s> {
             return None;
         }
         let is_near = |relative: &&Relative<'s>| {
-            let complete = in_sync(self.state, relative.volume).map(|it| self.allocated(it)).max();
+            let complete =
+                in_sync(self.state, relative.volume).map(|replica| self.allocated(replica)).max();
             let Some(complete) = complete else { return false };
             arriving(self.state, relative.volume).any(|target| {
                 let left = complete.saturating_sub(self.allocated(target));

@@ -110,28 +110,35 @@ fn step(state: &State, volume: &Volume, here: NodeId) -> Option<Action> {
 /// The ISR members on nodes that are up, or all of them if there are none. A node that the leader
 /// considers down may still serve its replica, and a seal there is equally valid.
 fn candidates(state: &State, volume: &Volume, here: NodeId) -> Vec<Candidate> {
-    let members =
-        volume.isr.iter().filter_map(|id| volume.replicas.get(id)).filter_map(|replica| {
-            let pool = state.pool(replica.location())?;
-            let address =
-                if replica.node == here { None } else { Some(pool.data_address.parse().ok()?) };
-            let usable = replica.state == ReplicaState::Ready;
-            usable.then_some((
-                !state.is_unavailable(replica),
-                Candidate {
-                    replica: replica.replica,
-                    incarnation: replica.incarnation,
-                    sealed: replica.sealed,
-                    node: replica.node,
-                    pool: replica.pool,
-                    address,
-                },
-            ))
-        });
-    let (up, rest): (Vec<_>, Vec<_>) = members.partition(|(up, _)| *up);
+    let mut up = Vec::new();
+    let mut unavailable = Vec::new();
+    for replica in volume.isr.iter().filter_map(|id| volume.replicas.get(id)) {
+        if replica.state != ReplicaState::Ready {
+            continue;
+        }
+        let Some(pool) = state.pool(replica.location()) else { continue };
+        let address = if replica.node == here {
+            None
+        } else {
+            let Ok(address) = pool.data_address.parse() else { continue };
+            Some(address)
+        };
+        let candidate = Candidate {
+            replica: replica.replica,
+            incarnation: replica.incarnation,
+            sealed: replica.sealed,
+            node: replica.node,
+            pool: replica.pool,
+            address,
+        };
+        if state.is_unavailable(replica) {
+            unavailable.push(candidate);
+        } else {
+            up.push(candidate);
+        }
+    }
     // A node that a recovery could not see may use its replica in another generation (R32).
-    let chosen = if up.is_empty() && !volume.unconfirmed { rest } else { up };
-    chosen.into_iter().map(|(_, candidate)| candidate).collect()
+    if up.is_empty() && !volume.unconfirmed { unavailable } else { up }
 }
 
 /// The instance id that a fence uses to seal. It is the same for every leader, because a replica

@@ -37,7 +37,7 @@ mod tests {
         let [a, b, other] = [1, 2, 3].map(|n| SnapshotId::from_bytes([n; 16]));
         let mut barriers = Barriers::new([a, b]);
         assert_eq!(
-            [a, a, other, b, b].map(|it| barriers.arrive(it, Barrier::Held)),
+            [a, a, other, b, b].map(|member| barriers.arrive(member, Barrier::Held)),
             [false, false, false, true, false]
         );
         assert!(!barriers.arrive(a, Barrier::Started));

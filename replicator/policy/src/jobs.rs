@@ -26,8 +26,8 @@ const IDLE_IMPORT_TIMEOUT: Duration = Duration::from_secs(600);
 pub const JOB_INTERVAL: Duration = Duration::from_secs(2);
 /// Once a job has started over this often without getting further, repeated work is no progress.
 const MAX_RESTARTS: u32 = 3;
-/// The same for an attempt that has lasted for [`STALL_TIMEOUT`]. A rebuild that takes hours may well be
-/// interrupted a few times.
+/// Replaces [`MAX_RESTARTS`] for an attempt that has lasted for [`STALL_TIMEOUT`]. A rebuild that
+/// takes hours may well be interrupted a few times.
 const MAX_SLOW_RESTARTS: u32 = 10;
 /// How long a report or an error counts. The controller reports at least once a minute.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -264,7 +264,9 @@ impl Jobs {
         let mut volumes: BTreeSet<VolumeId> = self.failed_seeds.keys().copied().collect();
         for ((kind, subject), progress) in &self.running {
             let volume = match (kind, subject) {
-                (_, Subject::Replica(replica)) => state.replica(*replica).map(|(it, _)| it.volume),
+                (_, Subject::Replica(replica)) => {
+                    state.replica(*replica).map(|(record, _)| record.volume)
+                }
                 (Kind::Rebuild, Subject::Volume(volume)) => Some(*volume),
                 _ => None,
             };

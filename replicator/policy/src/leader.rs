@@ -178,13 +178,13 @@ impl HeartbeatTable {
         let known = self
             .versions
             .remove(&node)
-            .filter(|_| before.is_some_and(|it| it.process == info.process));
+            .filter(|_| before.is_some_and(|before| before.process == info.process));
         if usage.follows(known) {
             let version = usage.apply(self.pools.entry(node).or_default());
             self.usage_changes += u64::from(known != Some(version));
             self.versions.insert(node, version);
         }
-        if before.is_some_and(|it| it.process != info.process) {
+        if before.is_some_and(|before| before.process != info.process) {
             self.upgrade.restarted(node);
         }
         let differs = before != Some(&info);

@@ -235,7 +235,10 @@ pub fn plan_for(
         if volume.lifecycle == Lifecycle::Deleting || record.state == ReplicaState::Deleting {
             // A replica that was replaced while its node was down may now be needed for a salvage.
             let needed = volume.lifecycle == Lifecycle::Live && !state.has_live_replica(volume);
-            return (!needed || own.is_none()).then_some(Task::Delete { replica });
+            if needed && own.is_some() {
+                return None;
+            }
+            return Some(Task::Delete { replica });
         }
         let size = volume.reserved();
         let fail = |reason: &str| Some(Task::Fail { replica, reason: reason.to_owned() });
@@ -274,24 +277,28 @@ pub fn plan_for(
             (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
         }
     };
-    let empty = |found: &&ReplicaInfo| found.allocated == 0 && found.sealed == Epoch(0);
-    let forget = |found: &ReplicaInfo| Task::Forget { replica: found.replica };
-    recorded
-        .iter()
-        .copied()
-        .filter_map(task)
-        .chain(drops(state, recorded, &by_id))
-        .chain(orphans(state, present).filter(empty).map(forget))
-        .collect()
+    let mut tasks: Vec<Task> = recorded.iter().copied().filter_map(task).collect();
+    tasks.extend(drops(state, recorded, &by_id));
+    for orphan in orphans(state, present) {
+        // Any other orphan may have data, so only an operator deletes it (R31).
+        let was_never_used = orphan.allocated == 0 && orphan.sealed == Epoch(0);
+        if was_never_used {
+            tasks.push(Task::Forget { replica: orphan.replica });
+        }
+    }
+    tasks
 }
 
 /// The task for a replica that is being created. The first ISR members of a volume with a source must be
 /// clones of it. Any other replica starts from its seed if that is still there, and else empty.
 fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
     let Replica { replica, incarnation, size, .. } = *record;
-    let snapshot =
-        volume.source.and_then(|it| it.snapshot()).filter(|_| volume.isr.contains(&replica));
-    let source = snapshot.and_then(|it| Some((state.clone_source(it, record.location())?, it)));
+    let snapshot = volume
+        .source
+        .and_then(|source| source.snapshot())
+        .filter(|_| volume.isr.contains(&replica));
+    let source = snapshot
+        .and_then(|snapshot| Some((state.clone_source(snapshot, record.location())?, snapshot)));
     if snapshot.is_some() && source.is_none() {
         return Task::Fail { replica, reason: "its source is no longer in the pool".to_owned() };
     }
@@ -299,8 +306,9 @@ fn create(state: &State, volume: &metadata::Volume, record: &Replica) -> Task {
         seed.state == SnapshotState::Ready && seed.size <= largest_seed(state, volume).min(size)
     };
     let seed = record.seed.and_then(|id| state.snapshots.get(&id)).filter(is_usable);
-    let seed = seed
-        .and_then(|it| Some((state.clone_source(it.snapshot, record.location())?, it.snapshot)));
+    let seed = seed.and_then(|seed| {
+        Some((state.clone_source(seed.snapshot, record.location())?, seed.snapshot))
+    });
     Task::Create { volume: volume.volume, replica, incarnation, size, source: source.or(seed) }
 }
 
@@ -324,31 +332,39 @@ fn is_back(
 
 /// The snapshots that the replicas in a pool must drop. Deleting a replica drops its snapshots
 /// anyway.
-fn drops<'a>(
-    state: &'a State,
-    recorded: &'a [(&'a metadata::Volume, &'a Replica)],
-    present: &'a BTreeMap<ReplicaId, &'a ReplicaInfo>,
-) -> impl Iterator<Item = Task> + 'a {
-    let of = move |(volume, record): (&'a metadata::Volume, &'a Replica)| {
+fn drops(
+    state: &State,
+    recorded: &[(&metadata::Volume, &Replica)],
+    present: &BTreeMap<ReplicaId, &ReplicaInfo>,
+) -> Vec<Task> {
+    let mut tasks = Vec::new();
+    for (volume, record) in recorded {
+        if volume.lifecycle == Lifecycle::Deleting || record.state == ReplicaState::Deleting {
+            continue;
+        }
         let replica = record.replica;
-        let found = present.get(&replica);
-        let there: &[SnapshotId] = found.map_or(&[], |found| &found.snapshots);
-        let named =
-            state.snapshots_of(volume.volume).filter(|s| s.state == SnapshotState::Deleting);
-        let named = named
-            .filter(|s| s.replicas.contains(&replica) || there.contains(&s.snapshot))
-            .map(|s| Task::DropSnapshot { replica, snapshot: s.snapshot, recorded: true });
-        let deleted = there
-            .iter()
-            .filter(|id| volume.deleted_snapshots.contains(id))
-            .filter(|id| state.snapshots.get(id).is_none_or(|s| s.volume != volume.volume))
-            .map(|s| Task::DropSnapshot { replica, snapshot: *s, recorded: false });
-        named.chain(deleted).collect::<Vec<_>>()
-    };
-    let stays = |(volume, record): &(&metadata::Volume, &Replica)| {
-        volume.lifecycle != Lifecycle::Deleting && record.state != ReplicaState::Deleting
-    };
-    recorded.iter().copied().filter(stays).flat_map(of)
+        let stored: &[SnapshotId] = present.get(&replica).map_or(&[], |found| &found.snapshots);
+        for known in state.snapshots_of(volume.volume) {
+            let snapshot = known.snapshot;
+            if known.state == SnapshotState::Deleting
+                && (known.replicas.contains(&replica) || stored.contains(&snapshot))
+            {
+                tasks.push(Task::DropSnapshot { replica, snapshot, recorded: true });
+            }
+        }
+        // A snapshot without a record is dropped only if the volume lists it as deleted. Otherwise
+        // it is an orphan (R31).
+        for &snapshot in stored {
+            if !volume.deleted_snapshots.contains(&snapshot) {
+                continue;
+            }
+            let recorded_for = state.snapshots.get(&snapshot).map(|known| known.volume);
+            if recorded_for != Some(volume.volume) {
+                tasks.push(Task::DropSnapshot { replica, snapshot, recorded: false });
+            }
+        }
+    }
+    tasks
 }
 
 /// The replicas in a pool that have no record in the state.

@@ -107,7 +107,8 @@ impl Rebalancer {
         let mut considered = 0;
         for (position, source) in sources.enumerate().skip(core::mem::take(&mut self.searched)) {
             if considered >= SEARCH_BUDGET {
-                (self.searched, self.due) = (position, now);
+                self.searched = position;
+                self.due = now;
                 return None;
             }
             self.found = search.best(source, &mut considered);
@@ -129,7 +130,7 @@ impl Rebalancer {
     ) -> bool {
         let still = || {
             let (Action::Move { from, to, .. }, reason) =
-                self.found.filter(|(it, _)| *it == action)?
+                self.found.filter(|(found, _)| *found == action)?
             else {
                 return None;
             };
@@ -148,7 +149,11 @@ impl Rebalancer {
         now: Instant,
     ) -> Option<Search<'s>> {
         let state = targets.state;
-        if list.pending.iter().filter_map(|id| state.volumes.get(id)).any(|it| is_moving(state, it))
+        if list
+            .pending
+            .iter()
+            .filter_map(|id| state.volumes.get(id))
+            .any(|volume| is_moving(state, volume))
         {
             return None;
         }
@@ -281,7 +286,7 @@ impl<'s> Search<'s> {
             let gain = match reason {
                 Reason::Relief => self.targets.allocated(replica).map(u128::from),
                 Reason::Locality => {
-                    self.pool(replica.location()).map(|it| ratio(it.weight, it.bytes))
+                    self.pool(replica.location()).map(|pool| ratio(pool.weight, pool.bytes))
                 }
                 Reason::Balance => Some(volume.reserved().into()),
             };
@@ -319,10 +324,10 @@ impl<'s> Search<'s> {
                     && candidate.siblings.get(&to.at.node) <= candidate.siblings.get(&from.at.node)
             }
         };
-        let returns = volume.vacated.iter().any(|it| {
-            it.pool == to.at.pool
-                && self.unix_time < Duration::from_millis(it.unix_ms) + RETURN_DELAY
-                && (reason != Reason::Locality || it.epoch == volume.epoch)
+        let returns = volume.vacated.iter().any(|vacated| {
+            vacated.pool == to.at.pool
+                && self.unix_time < Duration::from_millis(vacated.unix_ms) + RETURN_DELAY
+                && (reason != Reason::Locality || vacated.epoch == volume.epoch)
         });
         let snapshots = || self.targets.state.snapshots_of(volume.volume).count();
         // The PersistentVolume of a pinned volume cannot follow its replicas to another node.
@@ -353,7 +358,8 @@ impl<'s> Search<'s> {
             && (has_class(state, to, volume.class) || !has_class(state, from, volume.class))
             && (!shares_zone(to.node) || shares_zone(from.node))
             && group(to.node) <= group(from.node)
-            && target.is_some_and(|it| ineligible(state, it, &volume.constraints, own).is_none())
+            && target
+                .is_some_and(|target| ineligible(state, target, &volume.constraints, own).is_none())
             && headroom(state, to) >= volume.reserved()
     }
 }

@@ -319,11 +319,9 @@ impl<'s> View<'s> {
                 return Some(Action::Remove { volume, replica, isr_version });
             }
             // Its peers no longer probe a node that is down, which does not mean that they reach it.
-            (paused != r.paused && (paused || self.available(r))).then_some(Action::Pause {
-                volume,
-                replica,
-                paused,
-            })
+            let must_pause = paused && !r.paused;
+            let may_resume = !paused && r.paused && self.available(r);
+            (must_pause || may_resume).then_some(Action::Pause { volume, replica, paused })
         })
     }
 
@@ -448,7 +446,10 @@ impl<'s> View<'s> {
             others.count() >= self.volume.repl as usize
         };
         let all = self.replicas().filter(dispensable).filter(enough);
-        let released = all.min_by_key(order).filter(|r| !targets.is_followed(self.volume, r))?;
+        let released = all.min_by_key(order)?;
+        if targets.is_followed(self.volume, released) {
+            return None;
+        }
         Some(Action::Release { volume, replica: released.replica, isr_version })
     }
 
@@ -470,9 +471,13 @@ impl<'s> View<'s> {
             let staying: Vec<_> = others.map(|r| r.node).collect();
             let better = |at| self.suitability(at) > self.suitability(old.location());
             // Many clusters have no pool of the class, and this runs for each volume on every tick.
-            self.state
+            let has_better_pool = self
+                .state
                 .pools()
-                .find(|(n, pool)| !staying.contains(&n.node) && better(n.location(pool)))?;
+                .any(|(node, pool)| !staying.contains(&node.node) && better(node.location(pool)));
+            if !has_better_pool {
+                return None;
+            }
             // A drain must not move a pinned volume off the nodes of its PersistentVolume.
             let node = self.state.nodes.get(&old.node)?;
             let pinned = self.volume.pinned

@@ -82,7 +82,7 @@ fn drain_stays_on_the_node_and_its_two_ends_count_as_one() {
     cluster.grow(2);
     assert!(cluster.apply(Command::RemovePool { at: location(1) }).is_err());
     assert!(
-        matches!(step(&mut cluster, &[]), Some(Action::Release { replica: it, .. }) if it == replica(1))
+        matches!(step(&mut cluster, &[]), Some(Action::Release { replica: released, .. }) if released == replica(1))
     );
     cluster.done(Command::RemovePool { at: location(1) });
     assert!(cluster.state.volumes[&VOLUME].replicas.keys().eq(&[replica(2), replica(SECOND)]));

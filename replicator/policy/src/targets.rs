@@ -163,11 +163,13 @@ impl<'s> Targets<'s> {
         let volume = request.volume.and_then(|id| self.state.volumes.get(&id));
         let offers = volume.map(|volume| self.family(volume).offers()).unwrap_or_default();
         for at in eligible(self.state, &request).filter(|at| !request.sharing.contains(&at.pool)) {
-            obstacles.extend(self.snapshot_limit(at, snapshots).map(|it| (at, it)));
+            obstacles.extend(self.snapshot_limit(at, snapshots).map(|obstacle| (at, obstacle)));
             let Some(data) = data else { continue };
             let needed = data.bytes.saturating_sub(offers.get(&at).map_or(0, |offer| offer.saved));
             let space = || self.reservations.refusal(at, needed).map(Obstacle::Space);
-            obstacles.extend(self.path(data.sender, at.node).or_else(space).map(|it| (at, it)));
+            obstacles.extend(
+                self.path(data.sender, at.node).or_else(space).map(|obstacle| (at, obstacle)),
+            );
         }
         request.sharing.extend(offers.keys().map(|at| at.pool));
         request.exclude_pools.extend(obstacles.iter().map(|(at, _)| at.pool));
@@ -177,7 +179,7 @@ impl<'s> Targets<'s> {
                 return Refusal::Placement { error, nodes };
             };
             let mut all: Vec<_> =
-                obstacles.iter().map(|(at, it)| self.describe(*at, *it)).collect();
+                obstacles.iter().map(|(at, obstacle)| self.describe(*at, *obstacle)).collect();
             all.dedup();
             all.extend(Some(nodes).filter(|nodes| !nodes.is_empty()));
             if request.pinned {
@@ -327,7 +329,8 @@ impl<'s> Targets<'s> {
     /// A clause for users about an obstacle on the way to a pool.
     pub(crate) fn describe(&self, at: Location, obstacle: Obstacle) -> String {
         let name = |node| self.state.nodes.get(&node).map_or("", |node| node.name.as_str());
-        let pool = self.state.nodes.get(&at.node).map_or_else(String::new, |it| it.label(at.pool));
+        let pool =
+            self.state.nodes.get(&at.node).map_or_else(String::new, |node| node.label(at.pool));
         match obstacle {
             Obstacle::Snapshots { limit } => {
                 format!("{pool}: its pool takes at most {limit} snapshots")

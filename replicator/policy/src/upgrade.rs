@@ -62,10 +62,10 @@ impl Upgrade {
         now: Instant,
     ) -> Option<ClusterVersion> {
         let after = self.finalize_after?;
-        let ready = state.nodes.values().all(|it| {
-            it.build.versions.newest > state.version
-                && it.status == NodeStatus::Up
-                && (it.node == here || self.agrees.get(&it.node) == Some(&true))
+        let ready = state.nodes.values().all(|node| {
+            node.build.versions.newest > state.version
+                && node.status == NodeStatus::Up
+                && (node.node == here || self.agrees.get(&node.node) == Some(&true))
         });
         let ready = ready && state.attainable_version() > state.version && !degraded();
         self.ready_since = ready.then(|| self.ready_since.unwrap_or(now));

@@ -160,7 +160,11 @@ mod tests {
                 Pool { available: 100 - first, ..usage(1000, |n| if n == 0 { first } else { n }) };
             let report = reporter.report(Some([(pool(1), measured)].into()));
             reporter.acknowledge();
-            report.pools.iter().map(|(_, it)| it.allocated.len() + it.limited.len()).sum::<usize>()
+            report
+                .pools
+                .iter()
+                .map(|(_, pool)| pool.allocated.len() + pool.limited.len())
+                .sum::<usize>()
         });
         assert_eq!(listed, [1000, 0, 1]);
     }
@@ -189,7 +193,10 @@ mod tests {
                         .pop()
                         .map_or(known, |late| late.follows(known).then(|| late.apply(&mut seen)))
                 }
-                3 => (known, seen) = (None, NodePools::new()),
+                3 => {
+                    known = None;
+                    seen = NodePools::new();
+                }
                 _ => {}
             }
             known = report.follows(known).then(|| report.apply(&mut seen));

@@ -46,7 +46,9 @@ use crate::service::Service;
 ///
 /// /// Feeds one input, carries out all disk operations that follow, and returns the reply.
 /// fn run(store: &mut Store, disk: &mut Memory, input: Input) -> Option<Reply> {
-///     let (mut inputs, mut out, mut answer) = (VecDeque::from([input]), Vec::new(), None);
+///     let mut inputs = VecDeque::from([input]);
+///     let mut out = Vec::new();
+///     let mut answer = None;
 ///     while let Some(input) = inputs.pop_front() {
 ///         store.step(Instant(0), input, &mut out);
 ///         for output in out.drain(..) {
@@ -80,7 +82,8 @@ use crate::service::Service;
 /// let mut disk = Memory(vec![0; 16 << 20]);
 /// let extent_size = store::DEFAULT_EXTENT_SIZE;
 /// store::format(&mut disk, &FormatOptions { cluster, pool, secret, extent_size, force: false })?;
-/// let (expected_pool, checksum_cache) = (Some(pool), store::DEFAULT_CHECKSUM_CACHE);
+/// let expected_pool = Some(pool);
+/// let checksum_cache = store::DEFAULT_CHECKSUM_CACHE;
 /// let options = OpenOptions { cluster, expected_pool, boot, preallocated: true, checksum_cache };
 /// let mut store = store::open(&mut disk, &options)?;
 ///
@@ -89,7 +92,10 @@ use crate::service::Service;
 /// run(&mut store, &mut disk, Input::Admin { op: 1, admin });
 ///
 /// // An engine opens a session, and must seal the replica at its epoch before any I/O.
-/// let (session, sealed, epoch, role) = (SessionId(1), Epoch(0), Epoch(1), Role::Engine);
+/// let session = SessionId(1);
+/// let sealed = Epoch(0);
+/// let epoch = Epoch(1);
+/// let role = Role::Engine;
 /// let hello =
 ///     Hello { cluster, to, pool, volume, replica, incarnation, sealed, epoch, instance, process, role };
 /// run(&mut store, &mut disk, Input::Open { session, hello });

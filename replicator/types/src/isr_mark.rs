@@ -33,7 +33,9 @@ impl IsrMark {
     #[must_use]
     pub fn new(epoch: Epoch, number: u32, replicas: impl IntoIterator<Item = ReplicaId>) -> Self {
         let mut members = [0; CAPACITY];
-        members.iter_mut().zip(replicas).for_each(|(member, id)| *member = digest(id));
+        for (member, id) in members.iter_mut().zip(replicas) {
+            *member = digest(id);
+        }
         Self { epoch, number, write_back: false, members }
     }
 

@@ -266,7 +266,8 @@ impl Assembly {
 fn fill(to: &mut [u8], filled: &mut usize, from: &mut &[u8]) -> bool {
     let (taken, rest) = from.split_at(from.len().min(to.len() - *filled));
     to[*filled..][..taken.len()].copy_from_slice(taken);
-    (*filled, *from) = (*filled + taken.len(), rest);
+    *filled += taken.len();
+    *from = rest;
     *filled == to.len()
 }
 

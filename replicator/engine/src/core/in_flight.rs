@@ -183,8 +183,10 @@ impl InFlightRequest {
     /// `extra`.
     pub(super) fn launch(&mut self, now: Instant, waiting: Mask, extra: Mask) {
         self.launched = true;
-        (self.sent, self.last_sent) = (now, now);
-        (self.waiting, self.extra) = (waiting, extra);
+        self.sent = now;
+        self.last_sent = now;
+        self.waiting = waiting;
+        self.extra = extra;
     }
 
     pub(super) fn hand_over(&mut self, requester: Requester) {

@@ -139,8 +139,10 @@ impl Core {
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
-        (member.failures, member.silent) = (0, false);
-        (member.stalled_since, member.late_since) = (None, None);
+        member.failures = 0;
+        member.silent = false;
+        member.stalled_since = None;
+        member.late_since = None;
         member.unverified =
             if info.unverified { Unverified::Unlisted } else { Unverified::default() };
         member.older_image = None;
@@ -167,7 +169,9 @@ impl Core {
             // receives no writes and closes no era.
             member.stale = true;
             member.only_rebooted = true;
-            self.in_flight.iter_mut().for_each(|(_, req)| req.host_rebooted(index));
+            for (_, req) in self.in_flight.iter_mut() {
+                req.host_rebooted(index);
+            }
             Admission::Rejected("the replica's host rebooted or its pool was reopened")
         } else if counts {
             self.resend_all(index);

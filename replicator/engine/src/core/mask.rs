@@ -69,7 +69,9 @@ mod tests {
     fn members_are_a_set() {
         let mut odd = Mask::default();
         let low = Mask::one(0).with(Mask::one(1));
-        (0..16).filter(|member| member % 2 == 1).for_each(|member| odd.add(member));
+        for member in (0..16).filter(|member| member % 2 == 1) {
+            odd.add(member);
+        }
         let members = |mask: Mask| mask.iter().collect::<Vec<_>>();
         assert_eq!((members(low), odd.len(), Mask::default().is_empty()), (vec![0, 1], 8, true));
         assert_eq!(members(low.with(Mask::one(1))), [0, 1]);

@@ -89,7 +89,8 @@ impl Core {
 
     /// Ends the pending proposal and records the ISR's current version.
     pub(super) fn clear_proposal(&mut self, version: IsrVersion) {
-        (self.proposal, self.isr_version) = (None, version);
+        self.proposal = None;
+        self.isr_version = version;
     }
 
     /// Records whether Raft has removed the replica (R27).

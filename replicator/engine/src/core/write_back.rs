@@ -98,7 +98,9 @@ impl Core {
         let short = self
             .which(|m| m.is_required() && !m.is_local() && !self.unreplicated.fits(m.space_limit));
         let due = self.which(|m| self.now().since(m.pinged) >= SPACE_REPORT_INTERVAL);
-        short.common(due).iter().for_each(|member| self.ping(member));
+        for member in short.common(due).iter() {
+            self.ping(member);
+        }
         short.is_empty()
     }
 

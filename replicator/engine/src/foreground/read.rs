@@ -136,7 +136,9 @@ fn result(request: &Request, reply: Reply, local: bool) -> Result<Buf, WireError
         {
             let covered = next.map_or(count, |next| count.min(next - first));
             let mut map = BufMut::zeroed(covered as usize);
-            for region in regions.into_iter().filter(|it| (first..first + covered).contains(it)) {
+            for region in
+                regions.into_iter().filter(|region| (first..first + covered).contains(region))
+            {
                 map.as_mut_slice()[(region - first) as usize] = 1;
             }
             Ok(map.freeze())

@@ -33,17 +33,23 @@ pub(super) fn begin(cx: &mut impl Context<Foreground>, seq: u64) {
     // One side has to resync instead: the targets if only they completed the write, otherwise the
     // members that were out of space.
     if acked.common(required).is_empty() {
-        acked.iter().for_each(|target| cx.raise(Event::TargetUnavailable(target)));
+        for target in acked.iter() {
+            cx.raise(Event::TargetUnavailable(target));
+        }
         done(cx, seq);
     } else if again {
         // Reading the old data has already failed. The write counts as failed, so it does not wait
         // for these members to leave.
         req.exclude_from_rollback(full);
-        full.iter().for_each(|member| cx.expel(member));
+        for member in full.iter() {
+            cx.expel(member);
+        }
         done(cx, seq);
     } else {
         req.roll_forward();
-        full.iter().for_each(|member| cx.expel(member));
+        for member in full.iter() {
+            cx.expel(member);
+        }
     }
 }
 

@@ -105,7 +105,9 @@ pub fn retry_waiting_writes(cx: &mut impl Context<Foreground>) {
 /// Completes all writes that are waiting for free space with `error`.
 pub fn fail_waiting_writes(cx: &mut impl Context<Foreground>, error: IoError) {
     let mut space_wait = take(&mut cx.own().space_wait);
-    space_wait.requesters().for_each(|requester| cx.complete(requester, Err(error)));
+    for requester in space_wait.requesters() {
+        cx.complete(requester, Err(error));
+    }
     space_wait.all_clear(cx);
 }
 

@@ -138,14 +138,17 @@ impl Snapshotter {
 }
 
 pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId, grouped: bool) {
-    begin(cx, (ticket, false), snapshot, grouped);
+    let revert = false;
+    begin(cx, ticket, revert, snapshot, grouped);
 }
 
 pub fn revert(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
-    begin(cx, (ticket, true), snapshot, false);
+    let revert = true;
+    let grouped = false;
+    begin(cx, ticket, revert, snapshot, grouped);
 }
 
-fn report((ticket, revert): (u64, bool), result: Result<SnapshotTaken, SnapshotError>) -> Output {
+fn report(ticket: u64, revert: bool, result: Result<SnapshotTaken, SnapshotError>) -> Output {
     if revert {
         Output::Reverted { ticket, result: result.map(drop).map_err(|error| error.to_string()) }
     } else {
@@ -155,18 +158,21 @@ fn report((ticket, revert): (u64, bool), result: Result<SnapshotTaken, SnapshotE
 
 fn begin(
     cx: &mut impl Context<Snapshotter>,
-    (ticket, revert): (u64, bool),
+    ticket: u64,
+    revert: bool,
     snapshot: SnapshotId,
     grouped: bool,
 ) {
-    let refused = match (cx.is_active(), cx.own().is_busy()) {
-        (true, false) => None,
-        (true, true) => Some("another snapshot of the volume is being taken"),
-        (false, _) => Some("the volume is not active"),
+    let refused = if !cx.is_active() {
+        Some("the volume is not active")
+    } else if cx.own().is_busy() {
+        Some("another snapshot of the volume is being taken")
+    } else {
+        None
     };
     if let Some(reason) = refused {
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
-        return cx.emit(report((ticket, revert), result));
+        return cx.emit(report(ticket, revert, result));
     }
     cx.own().taking = Some(Taking {
         ticket,
@@ -205,7 +211,8 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
             if (waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced))
                 && taking.reach(core, Barrier::Started) =>
         {
-            (taking.step, taking.since) = (Step::ClosingEra, core.now());
+            taking.step = Step::ClosingEra;
+            taking.since = core.now();
             core.close_era();
             advance(cx);
         }
@@ -237,9 +244,10 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
         Step::Draining if !is_writing(core) => {
             taking.step = Step::Snapshotting;
             taking.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
-            let request = match taking.revert {
-                true => Request::Revert { snapshot: taking.snapshot, era: core.era() },
-                false => Request::Snapshot { snapshot: taking.snapshot, size: core.config().size },
+            let request = if taking.revert {
+                Request::Revert { snapshot: taking.snapshot, era: core.era() }
+            } else {
+                Request::Snapshot { snapshot: taking.snapshot, size: core.config().size }
             };
             core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
         }
@@ -347,7 +355,7 @@ fn end(cx: &mut impl Context<Snapshotter>, result: Result<SnapshotTaken, Snapsho
     let Some(Taking { ticket, revert, step, .. }) = cx.own().taking.take() else { return };
     let may_differ =
         revert && result.is_err() && matches!(step, Step::Snapshotting | Step::Durable);
-    cx.emit(report((ticket, revert), result));
+    cx.emit(report(ticket, revert, result));
     // Closing the era would hide the difference from the next attach (R18).
     if may_differ && cx.is_running() {
         return cx.fail(IoError::Io, "a revert was interrupted");

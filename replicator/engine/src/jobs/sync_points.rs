@@ -56,7 +56,8 @@ impl SyncPoints {
             self.series = None;
         }
         if answer.last {
-            (self.in_flight, self.watermark) = (false, core.next_seq());
+            self.in_flight = false;
+            self.watermark = core.next_seq();
         }
     }
 }

@@ -85,7 +85,9 @@ pub fn start(cx: &mut impl Context<Attach>) {
     cx.enter(Phase::Attaching);
     cx.own().step = Some(Step::Sealing { since: cx.now() });
     let in_sync = cx.which(Member::in_sync);
-    in_sync.iter().for_each(|index| cx.connect(index));
+    for index in in_sync.iter() {
+        cx.connect(index);
+    }
     if in_sync.is_empty() {
         cx.fail(IoError::Io, "none of the in-sync replicas is known and ready");
     }
@@ -278,6 +280,8 @@ pub fn activated(bus: &mut impl Bus, view: &IsrView) {
         return bus.fail(IoError::Io, "all in-sync replicas failed during the attach");
     }
     // The reply to a seal grants no lease, so ping for the first ones.
-    bus.which(Member::is_up).iter().for_each(|index| bus.ping(index));
+    for index in bus.which(Member::is_up).iter() {
+        bus.ping(index);
+    }
     bus.raise(Event::MembersChanged);
 }

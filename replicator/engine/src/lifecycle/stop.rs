@@ -39,7 +39,8 @@ pub fn begin(cx: &mut impl Context<Stop>) {
     cx.abort_era_close();
     cx.raise(Event::StopBegins);
     let (own, core) = cx.split();
-    (own.since, own.clean) = (core.now(), true);
+    own.since = core.now();
+    own.clean = true;
     core.enter(Phase::Stopping(StopStep::Draining));
     cx.raise(Event::Draining);
     advance(cx);

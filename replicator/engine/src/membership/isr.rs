@@ -96,7 +96,9 @@ impl Proposer {
             return true;
         }
         if self.probing_since.replace(asked).is_none() {
-            staying.iter().for_each(|index| core.ping(index));
+            for index in staying.iter() {
+                core.ping(index);
+            }
         }
         false
     }
@@ -170,7 +172,9 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
         IsrAnswer::View(view) => {
             let change = proposal.change.clone();
             if own.suspicion.quorum_answered(core.now(), &core.config().timeouts) {
-                core.which(|m| m.silent).iter().for_each(|index| links::reconnect_now(core, index));
+                for index in core.which(|m| m.silent).iter() {
+                    links::reconnect_now(core, index);
+                }
             }
             cx.adopt(&view);
             check_applied(cx, &change, &view);

@@ -394,7 +394,9 @@ fn comparison_includes_a_member_as_soon_as_raft_lists_it() {
     world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
     assert_eq!(
-        world.slots[slot].compared[0].clone().map(|it| (it.replicas, it.different)),
+        world.slots[slot].compared[0]
+            .clone()
+            .map(|compared| (compared.replicas, compared.different)),
         Some((2, 0))
     );
 }

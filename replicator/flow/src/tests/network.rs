@@ -132,7 +132,8 @@ fn small_frames_pass_a_full_window_whole() {
     path.push(1, Class::Queued(Lane::Small), "small", 64 << 10);
     path.push(1, Class::Barrier, "barrier", 0);
     path.push(1, Class::Urgent, "ping", 0);
-    let sent = core::iter::from_fn(|| path.pop(Instant(0))).map(|it| (it.frame, it.range.len()));
+    let sent = core::iter::from_fn(|| path.pop(Instant(0)))
+        .map(|fragment| (fragment.frame, fragment.range.len()));
     assert_eq!(sent.collect::<Vec<_>>(), [("ping", 0), ("small", 64 << 10)]);
 }
 

@@ -17,7 +17,7 @@ fn push(gate: &mut Gate, link: u64, requests: impl IntoIterator<Item = Request>)
 /// The link and sequence number of each request that passes at `second`, with a limit of 1 MiB.
 fn passing(gate: &mut Gate, second: u64) -> Vec<(u64, u64)> {
     let passed = core::iter::from_fn(|| gate.pop(Instant(second * 1_000_000_000), MIB));
-    passed.map(|(it, _)| (it.link, it.seq)).collect()
+    passed.map(|(request, _)| (request.link, request.seq)).collect()
 }
 
 /// The links of the next `count` requests, each of which is answered at once.
@@ -80,7 +80,7 @@ fn links_get_equal_bytes_and_all_resyncs_together_a_third() {
     push(gate, 2, vec![Request::Read { offset: 0, len: 256 << 10 }; 500]);
     (100..110).for_each(|link| push(gate, link, vec![LARGE; 500]));
     let served = serve(gate, 600);
-    let count = |link| served.iter().filter(|it| **it == link).count();
+    let count = |link| served.iter().filter(|other| **other == link).count();
     assert_eq!([1, 2, 100, 109].map(count), [100, 400, 10, 10]);
 }
 

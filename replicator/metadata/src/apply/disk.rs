@@ -84,7 +84,7 @@ impl Change {
         for replica in lost.map(|(_, r)| r.replica).collect::<Vec<_>>() {
             self.replica_failed(state, replica, "its disk was replaced")?;
             if let Some((volume, _)) =
-                state.replica(replica).filter(|(it, _)| it.is_deleted_and_idle())
+                state.replica(replica).filter(|(volume, _)| volume.is_deleted_and_idle())
             {
                 self.leave_isr(state, volume.volume, replica)?;
             }

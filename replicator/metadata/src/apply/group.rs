@@ -37,7 +37,7 @@ impl Change {
             let record = state
                 .snapshots
                 .get(&snapshot)
-                .filter(|it| it.hidden && it.state == SnapshotState::Ready);
+                .filter(|record| record.hidden && record.state == SnapshotState::Ready);
             let record = record.ok_or_else(|| Refused::SnapshotState {
                 snapshot,
                 found: "not ready for its group".into(),
@@ -52,7 +52,8 @@ impl Change {
             let accepted = format!("snapshots of 1 to {MAX_GROUP_MEMBERS} different volumes");
             return Err(invalid("members", members.len(), accepted));
         }
-        let created_unix_ms = records.values().map(|(_, it)| it.created_unix_ms).max().unwrap_or(0);
+        let created_unix_ms =
+            records.values().map(|(_, record)| record.created_unix_ms).max().unwrap_or(0);
         let group = GroupSnapshot { id, name: name.into(), members: members.len() };
         for (about, (name, record)) in records {
             let usable = check_name(&name).is_ok() && state.snapshot_by_name(&name).is_none();
@@ -73,7 +74,9 @@ impl Change {
 
     pub(super) fn delete_group(&mut self, state: &mut State, group: GroupSnapshotId) -> Outcome {
         let members: Vec<Snapshot> = state.group_members(group).cloned().collect();
-        members.iter().try_for_each(|member| check_unused(state, member.snapshot))?;
+        for member in &members {
+            check_unused(state, member.snapshot)?;
+        }
         for member in members {
             let snapshot = member.snapshot;
             self.put_snapshot(state, Snapshot { group: None, ..member });

@@ -29,6 +29,7 @@ impl State {
         let known = &volume.losses;
         let unchecked = known.blocks.iter().filter(|run| !checked.contains(&run.offset));
         let existing = unchecked.chain(lost).filter(|run| self.still_exists(volume, run));
+        // Accepted losses sort last, so that they are the first to be cut from a full list.
         let ranked: BTreeSet<(bool, LostBlocks)> =
             existing.map(|run| (known.is_accepted(run), *run)).collect();
         let blocks = ranked.into_iter().map(|(_, run)| run).take(Losses::MAX_LISTED).collect();

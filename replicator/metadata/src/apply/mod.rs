@@ -143,7 +143,7 @@ impl Change {
                 self.remove_replica(state, *volume, *replica, *isr_version)
             }
             Command::ModifyVolume { volume, modified, repl, class } => {
-                self.modify_volume(state, (*volume, *modified), *repl, *class)
+                self.modify_volume(state, *volume, *modified, *repl, *class)
             }
             Command::RecordBackup { volume, last_unix_ms, due_unix_ms, sequence } => {
                 self.record_backup(state, *volume, *last_unix_ms, *due_unix_ms, *sequence)
@@ -161,7 +161,7 @@ impl Change {
                 self.accept_loss(state, *volume, snapshots)
             }
             Command::RestrictVolume { volume, modified, allowed } => {
-                self.restrict_volume(state, (*volume, *modified), allowed)
+                self.restrict_volume(state, *volume, *modified, allowed)
             }
             Command::LimitVolume {
                 volume,
@@ -250,12 +250,12 @@ impl Change {
                 self.snapshot_dropped(state, *snapshot, *replica)
             }
             Command::BeginRevert { volume, last_written, to, undo, undo_name } => {
-                self.begin_revert(state, (*volume, *last_written), *to, (*undo, undo_name))
+                self.begin_revert(state, *volume, *last_written, *to, *undo, undo_name)
             }
-            Command::Reverted { volume, epoch, to } => self.reverted(state, (*volume, *epoch), *to),
+            Command::Reverted { volume, epoch, to } => self.reverted(state, *volume, *epoch, *to),
             Command::Populated { volume, epoch } => self.populated(state, *volume, *epoch),
             Command::SalvageVolume { volume, isr_version, from, user } => {
-                self.salvage_volume(state, (*volume, *isr_version), from, user)
+                self.salvage_volume(state, *volume, *isr_version, from, user)
             }
             Command::ReplicaAhead { found, key } => self.replica_ahead(state, found, key.as_ref()),
             Command::AdoptReplica(adoption) => self.adopt_replica(state, adoption),

@@ -54,10 +54,15 @@ pub(super) fn check_pools(
     replaces: Option<NodeId>,
 ) -> Result<(), Refused> {
     for (index, pool) in info.pools.iter().enumerate() {
-        let twice =
-            info.pools[..index].iter().any(|other| other.id == pool.id).then_some(info.node);
-        let owner = state.owner_of(pool.id).map(|owner| owner.node);
-        if let Some(other) = owner.filter(|it| *it != info.node && owner != replaces).or(twice) {
+        let is_listed_twice = info.pools[..index].iter().any(|other| other.id == pool.id);
+        let conflicting = match state.owner_of(pool.id) {
+            Some(owner) if owner.node != info.node && Some(owner.node) != replaces => {
+                Some(owner.node)
+            }
+            _ if is_listed_twice => Some(info.node),
+            _ => None,
+        };
+        if let Some(other) = conflicting {
             return Err(Refused::Conflict {
                 name: pool.id.to_string(),
                 field: "node".into(),
@@ -74,8 +79,10 @@ pub(super) fn check_build(
     build: &Build,
     version: ClusterVersion,
 ) -> Result<(), Refused> {
-    let refused = || Refused::VersionUnsupported { node, build: build.clone(), version };
-    build.versions.contains(version).then_some(()).ok_or_else(refused)
+    if !build.versions.contains(version) {
+        return Err(Refused::VersionUnsupported { node, build: build.clone(), version });
+    }
+    Ok(())
 }
 
 /// Describes the pools that were added, expanded or removed.
@@ -115,7 +122,7 @@ impl Change {
         check_build(node, &info.build, state.version)?;
         let before = state.nodes.get(&node);
         let mut changes = Vec::new();
-        if let Some(before) = before.filter(|it| it.status != NodeStatus::Unknown) {
+        if let Some(before) = before.filter(|before| before.status != NodeStatus::Unknown) {
             new.inherit(before, |_| false);
             changes = pool_changes(before, &new);
         }
@@ -211,7 +218,8 @@ impl Change {
             return OK;
         }
         for node in state.members() {
-            let registered = state.nodes.get(&node).filter(|it| it.status != NodeStatus::Unknown);
+            let registered =
+                state.nodes.get(&node).filter(|record| record.status != NodeStatus::Unknown);
             check_build(node, &registered.ok_or(Refused::NotRegistered { node })?.build, version)?;
         }
         let message = format!("the cluster version was raised from {} to {version}", state.version);

@@ -58,7 +58,8 @@ impl Adoption {
         };
         // Under another id this is a second volume, and the claim belongs to the first.
         let same = former.filter(|former| former.volume == self.volume);
-        let requested = former.filter(|former| former.size == size).map(|it| it.requested_size);
+        let requested =
+            former.filter(|former| former.size == size).map(|former| former.requested_size);
         Volume {
             volume: self.volume,
             name: self.name.clone(),

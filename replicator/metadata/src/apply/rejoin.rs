@@ -95,8 +95,9 @@ impl Change {
             let id = replica.replica;
             let needed = volume.isr.contains(&id) && !can_spare_absent_members(state, volume);
             if needed || state.snapshot_only_on(volume, id).is_some() {
-                let has_data =
-                    |it: &Replica| !state.is_down(it.node) && it.state != ReplicaState::Creating;
+                let has_data = |replica: &Replica| {
+                    !state.is_down(replica.node) && replica.state != ReplicaState::Creating
+                };
                 let salvage = if needed
                     && !volume.is_deleted()
                     && !state.has_live_replica(volume)

@@ -41,7 +41,8 @@ impl Change {
     pub(super) fn modify_volume(
         &mut self,
         state: &mut State,
-        (volume, modified): (VolumeId, u64),
+        volume: VolumeId,
+        modified: u64,
         repl: Option<u32>,
         class: Option<Option<PoolClass>>,
     ) -> Outcome {
@@ -57,9 +58,10 @@ impl Change {
         if (repl, class) == (found.repl, found.class) {
             return OK;
         }
-        let found = self.volume_for_spec_change(state, (volume, modified))?;
+        let found = self.volume_for_spec_change(state, volume, modified)?;
         let before = (found.repl, found.class);
-        (found.repl, found.class) = (repl, class);
+        found.repl = repl;
+        found.class = class;
         let about = Some((volume, found.epoch));
         let word = |class: Option<PoolClass>| class.map_or("any", PoolClass::as_str);
         let message = format!(
@@ -76,7 +78,8 @@ impl Change {
     pub(super) fn restrict_volume(
         &mut self,
         state: &mut State,
-        (volume, modified): (VolumeId, u64),
+        volume: VolumeId,
+        modified: u64,
         allowed: &BTreeSet<Segment>,
     ) -> Outcome {
         let found = find(state, volume)?;
@@ -86,7 +89,7 @@ impl Change {
         if found.constraints.allowed == *allowed {
             return OK;
         }
-        let found = self.volume_for_spec_change(state, (volume, modified))?;
+        let found = self.volume_for_spec_change(state, volume, modified)?;
         found.constraints.allowed.clone_from(allowed);
         let about = Some((volume, found.epoch));
         let message = "new allowed topology".to_owned();
@@ -277,8 +280,9 @@ impl Change {
         replica: ReplicaId,
         reason: &str,
     ) -> Outcome {
-        let (volume, _) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
-        let (volume, unsealed) = (volume.volume, volume.epoch.next());
+        let (found, _) = state.replica(replica).ok_or(Refused::NoReplica { replica })?;
+        let volume = found.volume;
+        let unsealed = found.epoch.next();
         self.volume(state, volume)?.replicas.entry(replica).and_modify(|r| r.sealed = unsealed);
         self.replica_failed(state, replica, reason)
     }
@@ -388,16 +392,19 @@ impl Change {
     /// Gives a deleted volume whose ISR was declared lost a new one. Replicas receive snapshots in
     /// order of age, so the one that has the most has all that remain.
     pub(super) fn refill_isr(&mut self, state: &mut State, volume: VolumeId) {
-        let record = state.volumes.get(&volume);
-        let Some(record) = record.filter(|it| it.is_deleted_and_idle() && it.isr.is_empty()) else {
+        let Some(record) = state.volumes.get(&volume) else { return };
+        if !record.is_deleted_and_idle() || !record.isr.is_empty() {
             return;
-        };
+        }
         let best = record.replicas.values().max_by_key(|replica| {
-            let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
-            let count = ready.filter(|it| it.replicas.contains(&replica.replica)).count();
+            let ready = state
+                .snapshots_of(volume)
+                .filter(|snapshot| snapshot.state == SnapshotState::Ready);
+            let count =
+                ready.filter(|snapshot| snapshot.replicas.contains(&replica.replica)).count();
             (count, replica.state == ReplicaState::Ready, !state.is_unavailable(replica))
         });
-        let best = best.map(|it| it.replica);
+        let best = best.map(|replica| replica.replica);
         if let Ok(record) = self.volume(state, volume) {
             record.isr.extend(best);
             record.clean = false;
@@ -409,7 +416,10 @@ impl Change {
         let moved: Vec<_> = state.replicas_in(from).map(|(v, r)| (v.volume, r.replica)).collect();
         for (volume, replica) in moved {
             let replicas = &mut self.volume(state, volume)?.replicas;
-            replicas.entry(replica).and_modify(|r| (r.node, r.pool) = (to.node, to.pool));
+            if let Some(entry) = replicas.get_mut(&replica) {
+                entry.node = to.node;
+                entry.pool = to.pool;
+            }
         }
         OK
     }

@@ -15,7 +15,8 @@ fn own_snapshot<'s>(
     volume: &Volume,
     snapshot: SnapshotId,
 ) -> Result<&'s Snapshot, Refused> {
-    let found = state.snapshots.get(&snapshot).filter(|it| it.state == SnapshotState::Ready);
+    let found =
+        state.snapshots.get(&snapshot).filter(|record| record.state == SnapshotState::Ready);
     let found = found.ok_or(Refused::NoSnapshot { snapshot })?;
     if found.volume != volume.volume {
         let accepted = format!(
@@ -61,11 +62,14 @@ impl Change {
     pub(super) fn begin_revert(
         &mut self,
         state: &mut State,
-        (volume, last_written): (VolumeId, Epoch),
+        volume: VolumeId,
+        last_written: Epoch,
         to: SnapshotId,
-        (undo, undo_name): (SnapshotId, &str),
+        undo: SnapshotId,
+        undo_name: &str,
     ) -> Outcome {
-        if find(state, volume)?.revert.is_some_and(|it| (it.to, it.undo) == (to, undo)) {
+        if find(state, volume)?.revert.is_some_and(|revert| (revert.to, revert.undo) == (to, undo))
+        {
             return OK;
         }
         let found = state.check_revert(volume, to, undo_name)?;
@@ -74,7 +78,7 @@ impl Change {
         }
         // It could capture replicas of which only some have been reverted.
         if let Some(taking) =
-            state.snapshots_of(volume).find(|it| it.state == SnapshotState::Creating)
+            state.snapshots_of(volume).find(|snapshot| snapshot.state == SnapshotState::Creating)
         {
             return Err(Refused::SnapshotInProgress { snapshot: taking.snapshot, volume });
         }
@@ -101,13 +105,15 @@ impl Change {
     pub(super) fn reverted(
         &mut self,
         state: &mut State,
-        (volume, epoch): (VolumeId, Epoch),
+        volume: VolumeId,
+        epoch: Epoch,
         to: SnapshotId,
     ) -> Outcome {
         let found = find_at(state, volume, epoch)?;
-        let Some(revert) = found.revert.filter(|_| found.reverting_to() == Some(to)) else {
+        if found.reverting_to() != Some(to) {
             return OK;
-        };
+        }
+        let Some(revert) = found.revert else { return OK };
         let Attachment::Attached { node, .. } = found.attachment else {
             return Err(wrong_state(found, "attached"));
         };

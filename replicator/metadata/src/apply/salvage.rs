@@ -89,7 +89,8 @@ impl Change {
     pub(super) fn salvage_volume(
         &mut self,
         state: &mut State,
-        (volume, isr_version): (VolumeId, IsrVersion),
+        volume: VolumeId,
+        isr_version: IsrVersion,
         from: &FoundReplica,
         user: &str,
     ) -> Outcome {
@@ -114,7 +115,7 @@ impl Change {
             return Err(Refused::NodeIsDown { node: entry.node });
         }
         let message = format!("{user} salvaged the volume from node {}", entry.node);
-        self.override_isr(state, found.clone(), (entry, from), (EventKind::Action, message));
+        self.override_isr(state, found.clone(), entry, from, EventKind::Action, message);
         OK
     }
 
@@ -133,14 +134,16 @@ impl Change {
         // A member has everything that the metadata know of, and more. A replica that has left the
         // ISR has missed writes since the two histories parted, so neither may replace the other.
         if record.isr.contains(&replica) && (!found.partly_resynced || record.isr.len() == 1) {
-            let known = state.keys.get(&volume).map(|key| key.generation);
-            if let Some(key) = key.filter(|key| known.is_some_and(|known| known < key.generation)) {
+            if let Some(key) = key
+                && let Some(known) = state.keys.get(&volume)
+                && known.generation < key.generation
+            {
                 self.put_key(state, volume, key.clone());
             }
             let why =
                 if record.unconfirmed { "has returned" } else { "is newer than the metadata" };
             let message = format!("replica {replica} {why}; the volume continues from it");
-            self.override_isr(state, record, (entry, found), (EventKind::IsrShrunk, message));
+            self.override_isr(state, record, entry, found, EventKind::IsrShrunk, message);
             return OK;
         }
         let isr = record.isr.iter().copied().filter(|id| *id != replica).collect();
@@ -158,8 +161,10 @@ impl Change {
         &mut self,
         state: &mut State,
         record: Volume,
-        (entry, from): (Replica, &FoundReplica),
-        (kind, message): (EventKind, String),
+        entry: Replica,
+        from: &FoundReplica,
+        kind: EventKind,
+        message: String,
     ) {
         let volume = record.volume;
         let epoch = record.epoch.max(from.sealed).next();

@@ -225,8 +225,9 @@ impl Change {
         volume: VolumeId,
         replica: ReplicaId,
     ) {
-        let ready = state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready);
-        for id in Vec::from_iter(ready.map(|it| it.snapshot)) {
+        let ready =
+            state.snapshots_of(volume).filter(|snapshot| snapshot.state == SnapshotState::Ready);
+        for id in Vec::from_iter(ready.map(|snapshot| snapshot.snapshot)) {
             if let Some(record) = self.snapshot(state, id) {
                 record.replicas.insert(replica);
             }

@@ -179,7 +179,9 @@ impl Change {
         let snapshot = spec.source.and_then(|source| source.snapshot());
         // Replicas are identical if all start as zeros, or as clones of one snapshot.
         let is_complete = |&&NewReplica { node, pool, .. }: &&NewReplica| {
-            snapshot.is_none_or(|it| state.clone_source(it, Location { node, pool }).is_some())
+            snapshot.is_none_or(|snapshot| {
+                state.clone_source(snapshot, Location { node, pool }).is_some()
+            })
         };
         let isr: BTreeSet<_> = replicas.iter().filter(is_complete).map(|new| new.replica).collect();
         let temporary =
@@ -320,7 +322,7 @@ impl Change {
         if limits == found.limits {
             return OK;
         }
-        let found = self.volume_for_spec_change(state, (volume, modified))?;
+        let found = self.volume_for_spec_change(state, volume, modified)?;
         found.limits = limits;
         let about = Some((volume, found.epoch));
         let word = |limit: Option<u64>| limit.map_or("none".to_owned(), |limit| limit.to_string());
@@ -589,8 +591,9 @@ impl Change {
             _ => return Err(not_live(found)),
         }
         let found = find_at(state, volume, epoch)?;
-        let (Attachment::Attached { node, .. }, true) = (found.attachment, found.internal) else {
-            return Err(wrong_state(found, "attached internally"));
+        let node = match found.attachment {
+            Attachment::Attached { node, .. } if found.internal => node,
+            _ => return Err(wrong_state(found, "attached internally")),
         };
         let found = self.volume(state, volume)?;
         found.lifecycle = Lifecycle::Live;
@@ -605,7 +608,7 @@ impl Change {
     pub(super) fn prune_snapshots_only(&mut self, state: &mut State, volume: VolumeId) {
         let Some(record) = state.volumes.get(&volume) else { return };
         if record.lifecycle != Lifecycle::SnapshotsOnly
-            || state.snapshots_of(volume).any(|it| it.state == SnapshotState::Ready)
+            || state.snapshots_of(volume).any(|snapshot| snapshot.state == SnapshotState::Ready)
         {
             return;
         }
@@ -613,7 +616,8 @@ impl Change {
         if record.attachment != Attachment::Detached {
             record.epoch = record.epoch.next();
         }
-        (record.attachment, record.internal) = (Attachment::Detached, false);
+        record.attachment = Attachment::Detached;
+        record.internal = false;
         record.lifecycle = Lifecycle::Deleting;
         record.isr = BTreeSet::new();
         for replica in record.replicas.values_mut() {
@@ -627,7 +631,8 @@ impl Change {
     pub(super) fn volume_for_spec_change<'s>(
         &mut self,
         state: &'s mut State,
-        (volume, modified): (VolumeId, u64),
+        volume: VolumeId,
+        modified: u64,
     ) -> Result<&'s mut Volume, Refused> {
         let current = find(state, volume)?.modified;
         if current != modified {

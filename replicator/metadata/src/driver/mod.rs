@@ -276,7 +276,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             return Ok(());
         }
         // A snapshot that this build cannot decode must not replace the log.
-        if let Some(snapshot) = message.snapshot.as_ref().filter(|it| !it.is_empty()) {
+        if let Some(snapshot) = message.snapshot.as_ref().filter(|snapshot| !snapshot.is_empty()) {
             self.config.versions.check_encoded(&snapshot.data)?;
             if let Err(error) = State::decode(&snapshot.data) {
                 tracing::error!(from = message.from, %error, "dropped an undecodable Raft snapshot");
@@ -295,7 +295,8 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
 
     /// Continues with a new instance of raft-rs, whose hard state is `durable`.
     fn restart(&mut self, raw: RawNode<MemoryLog>, durable: HardState) {
-        (self.raw, self.durable) = (raw, durable);
+        self.raw = raw;
+        self.durable = durable;
         self.opened_at.take_if(|_| durable.suspended.is_none());
     }
 

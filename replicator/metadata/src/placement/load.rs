@@ -52,8 +52,10 @@ pub const NEARLY_FULL_PERCENT: u64 = 85;
 pub fn siblings(state: &State, claim: &str, own: Option<VolumeId>) -> BTreeMap<NodeId, usize> {
     let mut counts = BTreeMap::new();
     let Some(set) = stateful_set(claim) else { return counts };
-    let others =
-        state.volumes.find(VolumeKey::StatefulSet(set.into())).filter(|it| Some(it.volume) != own);
+    let others = state
+        .volumes
+        .find(VolumeKey::StatefulSet(set.into()))
+        .filter(|other| Some(other.volume) != own);
     for node in others.flat_map(|volume| volume.staying_nodes()) {
         *counts.entry(node).or_default() += 1;
     }

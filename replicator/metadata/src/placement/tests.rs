@@ -266,6 +266,11 @@ fn published_state_shares_its_unchanged_volumes() {
     provision(&mut state, 1, 1);
     let published = state.clone();
     provision(&mut state, 1, 1);
-    assert!(published.volumes.values().all(|it| core::ptr::eq(it, &state.volumes[&it.volume])));
+    assert!(
+        published
+            .volumes
+            .values()
+            .all(|volume| core::ptr::eq(volume, &state.volumes[&volume.volume]))
+    );
     assert_eq!(state.changes_since(published.applied).unwrap().volumes.len(), 1);
 }

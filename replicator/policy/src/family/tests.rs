@@ -95,13 +95,14 @@ impl World {
     }
 
     fn usage(&self, at: Location) -> Pool {
-        let here: Vec<_> = self.cluster.state.replicas_in(at).map(|(_, it)| it.replica).collect();
+        let here: Vec<_> =
+            self.cluster.state.replicas_in(at).map(|(_, record)| record.replica).collect();
         let mut infos = Vec::new();
         let mut used = 0;
         for replica in &here {
             let mut info = ReplicaInfo { replica: *replica, ..ReplicaInfo::default() };
             if let Some(copy) = self.copies.get(replica) {
-                let members = here.iter().filter(|it| self.copies.get(it) == Some(copy));
+                let members = here.iter().filter(|member| self.copies.get(member) == Some(copy));
                 let members = members.count() as u64;
                 let allocated = COMMON + members * OWN;
                 let exclusive = if members == 1 { allocated } else { OWN };
@@ -154,7 +155,8 @@ impl World {
         let state = self.cluster.state.clone();
         let targets = Targets::new(&state, &pools, &broken);
         let actions = replace::plan(&state, gone, &targets);
-        let Some(action) = actions.into_iter().min_by_key(|it| it.destination().is_none()) else {
+        let Some(action) = actions.into_iter().min_by_key(|action| action.destination().is_none())
+        else {
             return false;
         };
         let Some(at) = action.destination() else {
@@ -211,10 +213,12 @@ impl World {
         while self.act(gone) {}
 
         let state = &self.cluster.state;
-        let copies: BTreeSet<_> =
-            state.replicas_in(location(3)).map(|(_, it)| self.copies[&it.replica]).collect();
+        let copies: BTreeSet<_> = state
+            .replicas_in(location(3))
+            .map(|(_, record)| self.copies[&record.replica])
+            .collect();
         assert_eq!(copies.len(), 1);
-        assert!(state.volumes.values().all(|it| it.isr.len() == it.repl as usize));
+        assert!(state.volumes.values().all(|volume| volume.isr.len() == volume.repl as usize));
     }
 }
 
@@ -230,8 +234,8 @@ impl World {
         self.cluster.done(Command::NodeDown { node: NodeId(2) });
         for record in self.cluster.state.clone().volumes.values() {
             let Volume { volume, epoch, isr_version, .. } = *record;
-            let lost = record.replicas.values().filter(|it| it.node == NodeId(2));
-            let remove = lost.map(|it| it.replica).collect();
+            let lost = record.replicas.values().filter(|replica| replica.node == NodeId(2));
+            let remove = lost.map(|replica| replica.replica).collect();
             self.cluster.done(Command::ShrinkIsr { volume, epoch, isr_version, remove });
         }
     }

@@ -137,7 +137,7 @@ impl World {
                 assert!(self.table.confirms(&state, action, now));
                 if let Action::Move { volume, from, to, .. } = action {
                     assert!(
-                        state.volumes.values().all(|it| is_stable(&state, it)),
+                        state.volumes.values().all(|volume| is_stable(&state, volume)),
                         "one at a time"
                     );
                     moves.push((volume, state.replica(from).unwrap().1.location(), to));
@@ -146,8 +146,10 @@ impl World {
             }
             for record in state.volumes.values() {
                 let Volume { volume, epoch, isr_version, .. } = *record;
-                for &Replica { replica, state, .. } in
-                    record.replicas.values().filter(|it| !record.isr.contains(&it.replica))
+                for &Replica { replica, state, .. } in record
+                    .replicas
+                    .values()
+                    .filter(|replica| !record.isr.contains(&replica.replica))
                 {
                     // It is refused if the leader has just removed the replica.
                     let _ = self.cluster.apply(match state {
@@ -270,7 +272,7 @@ fn pod_gets_a_local_replica_unless_that_is_worse() {
 #[test]
 fn replicas_stay_in_different_zones() {
     let mut world = World::new(ON);
-    (2..=3).for_each(|node| world.register(node, &[100], |it| it.zone = Some("b".into())));
+    (2..=3).for_each(|node| world.register(node, &[100], |info| info.zone = Some("b".into())));
     let volume = world.create(on(&[1, 2], 1), Some(3));
     assert_eq!(world.run(200), [(volume, location(2), location(3))]);
 }
@@ -314,7 +316,7 @@ fn rebalancing_never_oscillates() {
         }
         for (n, (volume, _, to)) in moves.iter().enumerate() {
             assert!(
-                !moves[..n].iter().any(|(it, from, _)| it == volume && from == to),
+                !moves[..n].iter().any(|(moved, from, _)| moved == volume && from == to),
                 "seed {seed}"
             );
         }

@@ -28,8 +28,8 @@ impl Inventory {
     /// The lineage of the node's data. Its pools still know that when its log does not.
     #[must_use]
     pub fn lineage(&self) -> &Lineage {
-        let newest = self.catalogs.values().max_by_key(|it| it.applied);
-        let newer = newest.filter(|it| it.applied > self.state.applied);
+        let newest = self.catalogs.values().max_by_key(|catalog| catalog.applied);
+        let newer = newest.filter(|catalog| catalog.applied > self.state.applied);
         newer.map_or(&self.state.lineage, |catalog| &catalog.lineage)
     }
 }

@@ -13,7 +13,10 @@ fn newer_catalogs<'a>(
     survivors: &'a [Inventory],
     base: &'a State,
 ) -> impl Iterator<Item = &'a Catalog> {
-    survivors.iter().flat_map(|it| it.catalogs.values()).filter(|it| it.applied > base.applied)
+    survivors
+        .iter()
+        .flat_map(|survivor| survivor.catalogs.values())
+        .filter(|catalog| catalog.applied > base.applied)
 }
 
 fn owner(nodes: &Nodes, pool: PoolId) -> Option<NodeId> {
@@ -22,15 +25,20 @@ fn owner(nodes: &Nodes, pool: PoolId) -> Option<NodeId> {
 
 /// The survivors, and as down nodes all other members whose pools are missing.
 pub(super) fn nodes(survivors: &[Inventory], base: &State) -> Nodes {
-    let up = |it: &Inventory| (it.info.node, Node::new(it.info.clone(), NodeStatus::Up));
+    let up = |survivor: &Inventory| {
+        (survivor.info.node, Node::new(survivor.info.clone(), NodeStatus::Up))
+    };
     let mut nodes: Nodes = survivors.iter().map(up).collect();
     let newest = newer_catalogs(survivors, base).max_by_key(|catalog| catalog.applied);
     for former in newest.map_or(&*base.nodes, |catalog| &catalog.nodes).values() {
-        let found: BTreeMap<_, _> =
-            former.pools.iter().filter_map(|it| Some((it.id, owner(&nodes, it.id)?))).collect();
+        let found: BTreeMap<_, _> = former
+            .pools
+            .iter()
+            .filter_map(|pool| Some((pool.id, owner(&nodes, pool.id)?)))
+            .collect();
         let namesake =
-            nodes.get(&former.node).filter(|it| it.pools.is_empty() || former.pools.is_empty());
-        let heir = found.values().next().copied().or(namesake.map(|it| it.node));
+            nodes.get(&former.node).filter(|node| node.pools.is_empty() || former.pools.is_empty());
+        let heir = found.values().next().copied().or(namesake.map(|node| node.node));
         if let Some(heir) = heir.and_then(|heir| nodes.get_mut(&heir)) {
             heir.inherit(former, |pool| !found.contains_key(&pool));
             continue;
@@ -66,7 +74,8 @@ pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> V
     let of_catalogs = newer_catalogs(survivors, base).flat_map(|catalog| {
         let newer = catalog.volumes.values().filter(|entry| entry.applied > base.applied);
         // An orphan's entry is kept for its name and its key. Its volume may have been deleted.
-        let recorded = newer.filter(|entry| catalog.orphans.values().all(|it| it != *entry));
+        let recorded =
+            newer.filter(|entry| catalog.orphans.values().all(|orphan| orphan != *entry));
         recorded.cloned()
     });
     let mut all: Vec<_> = of_base.chain(of_catalogs).collect();
@@ -76,23 +85,31 @@ pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> V
 
     let found: BTreeMap<_, _> = survivors
         .iter()
-        .flat_map(|it| &it.replicas)
+        .flat_map(|survivor| &survivor.replicas)
         .flat_map(|(pool, replicas)| replicas.iter().map(|found| (found.replica, *pool)))
         .collect();
     let assign = |mut entry: CatalogEntry| {
         let applied = entry.applied;
         entry.volume.replicas.retain(|id, replica| {
-            if newer_catalogs(survivors, base)
-                .any(|it| it.applied > applied && it.orphans.contains_key(id))
-            {
+            // A replica that has become an orphan since must not get its record back (R31).
+            let is_orphan = newer_catalogs(survivors, base)
+                .any(|catalog| catalog.applied > applied && catalog.orphans.contains_key(id));
+            if is_orphan {
                 return false;
             }
             // A pool that is newer than the record and lacks the replica has deleted it.
-            let catalog = survivors.iter().find_map(|it| it.catalogs.get(&replica.pool));
-            let recorded = catalog.is_none_or(|it| it.applied <= applied).then_some(replica.pool);
-            let pool = found.get(id).copied().or(recorded);
-            let at = pool.and_then(|pool| Some((owner(nodes, pool)?, pool)));
-            at.map(|at| (replica.node, replica.pool) = at).is_some()
+            let catalog =
+                survivors.iter().find_map(|survivor| survivor.catalogs.get(&replica.pool));
+            let pool_is_newer = catalog.is_some_and(|catalog| catalog.applied > applied);
+            let pool = match found.get(id) {
+                Some(pool) => *pool,
+                None if pool_is_newer => return false,
+                None => replica.pool,
+            };
+            let Some(node) = owner(nodes, pool) else { return false };
+            replica.node = node;
+            replica.pool = pool;
+            true
         });
         entry
     };

@@ -47,10 +47,11 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
         check_needed(survivors, base)?;
     }
     let nodes = merge::nodes(survivors, base);
-    let catalogs = running.iter().flat_map(|it| it.catalogs.values()).map(|it| it.applied);
-    let highest = running.iter().map(|it| it.term).chain(catalogs).fold(base.applied, u64::max);
+    let catalogs =
+        running.iter().flat_map(|node| node.catalogs.values()).map(|catalog| catalog.applied);
+    let highest = running.iter().map(|node| node.term).chain(catalogs).fold(base.applied, u64::max);
     let start = generation::next(highest, request.here);
-    let known = running.iter().flat_map(|it| &it.lineage().0).copied();
+    let known = running.iter().flat_map(|node| &node.lineage().0).copied();
     let event = Event {
         sequence: start,
         index: start,
@@ -81,7 +82,7 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
         events: base
             .events
             .iter()
-            .map(|(id, it)| (*id, it.clone()))
+            .map(|(id, earlier)| (*id, earlier.clone()))
             .chain([(start, event)])
             .collect(),
         last_event: start,
@@ -94,9 +95,15 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
             continue;
         };
         let id = entry.volume.volume;
-        volumes.extend((!entry.volume.is_deleted()).then_some(plan));
-        state.keys.extend(entry.key.map(|key| (id, key)));
-        state.snapshots.extend(entry.snapshots.into_iter().map(|it| (it.snapshot, it)));
+        if !entry.volume.is_deleted() {
+            volumes.push(plan);
+        }
+        if let Some(key) = entry.key {
+            state.keys.insert(id, key);
+        }
+        state
+            .snapshots
+            .extend(entry.snapshots.into_iter().map(|snapshot| (snapshot.snapshot, snapshot)));
         state.volumes.insert(id, entry.volume);
     }
     match prefer.pop_first() {
@@ -111,40 +118,42 @@ fn sides(
     running: &[Inventory],
     request: &Request,
 ) -> Result<(Vec<Inventory>, Vec<String>), RecoveryError> {
-    let rank =
-        |it: &&Inventory| (request.keep && it.info.node == request.here, it.lineage().generation());
+    let rank = |node: &&Inventory| {
+        (request.keep && node.info.node == request.here, node.lineage().generation())
+    };
     let kept = running.iter().max_by_key(rank).ok_or(RecoveryError::NothingFound)?;
-    let conflicts = |it: &&Inventory| it.lineage().conflicts_with(kept.lineage());
+    let conflicts = |node: &&Inventory| node.lineage().conflicts_with(kept.lineage());
     match (running.iter().find(conflicts), request.keep) {
         (Some(other), false) => {
             Err(RecoveryError::SplitBrain(other.info.name.clone(), kept.info.name.clone()))
         }
         (None, true) => Err(RecoveryError::NoSplitBrain),
         _ => {
-            let is_ours = |it: &Inventory| kept.lineage().includes(it.lineage().generation());
+            let is_ours = |node: &Inventory| kept.lineage().includes(node.lineage().generation());
             let (ours, others): (Vec<_>, Vec<_>) = running.iter().cloned().partition(is_ours);
-            Ok((ours, others.into_iter().map(|it| it.info.name).collect()))
+            Ok((ours, others.into_iter().map(|node| node.info.name).collect()))
         }
     }
 }
 
 /// The newest cluster version that any log or pool has reached. It never goes back (R33).
 fn version(running: &[Inventory]) -> Result<ClusterVersion, RecoveryError> {
-    let of_catalogs = running.iter().flat_map(|it| it.catalogs.values()).map(|it| it.version);
+    let of_catalogs =
+        running.iter().flat_map(|node| node.catalogs.values()).map(|catalog| catalog.version);
     let version =
-        running.iter().map(|it| it.state.version).chain(of_catalogs).max().unwrap_or_default();
-    match running.iter().find(|it| !it.info.build.versions.contains(version)) {
-        Some(it) => Err(RecoveryError::Version(it.info.name.clone(), version)),
+        running.iter().map(|node| node.state.version).chain(of_catalogs).max().unwrap_or_default();
+    match running.iter().find(|node| !node.info.build.versions.contains(version)) {
+        Some(node) => Err(RecoveryError::Version(node.info.name.clone(), version)),
         None => Ok(version),
     }
 }
 
 fn check_clones(survivors: &[Inventory]) -> Result<(), RecoveryError> {
     for (at, Inventory { info: a, .. }) in survivors.iter().enumerate() {
-        let clone = survivors[..at].iter().map(|it| &it.info).find(|b| {
+        let clone = survivors[..at].iter().map(|survivor| &survivor.info).find(|b| {
             a.node == b.node
                 || a.name == b.name
-                || a.pools.iter().any(|pool| b.pools.iter().any(|it| it.id == pool.id))
+                || a.pools.iter().any(|pool| b.pools.iter().any(|other| other.id == pool.id))
         });
         if let Some(b) = clone {
             return Err(RecoveryError::Duplicate(b.node, a.node));
@@ -155,12 +164,12 @@ fn check_clones(survivors: &[Inventory]) -> Result<(), RecoveryError> {
 
 fn check_needed(survivors: &[Inventory], base: &State) -> Result<(), RecoveryError> {
     let voters = &base.membership.voters;
-    let votes = |it: &&Inventory| !it.suspended && voters.contains(&it.info.node);
+    let votes = |survivor: &&Inventory| !survivor.suspended && voters.contains(&survivor.info.node);
     let running = survivors.iter().filter(votes).count();
     if running > voters.len() / 2 {
         return Err(RecoveryError::HasQuorum { running, voters: voters.len() });
     }
-    if base.nodes.is_empty() && survivors.iter().all(|it| it.catalogs.is_empty()) {
+    if base.nodes.is_empty() && survivors.iter().all(|survivor| survivor.catalogs.is_empty()) {
         return Err(RecoveryError::NothingFound);
     }
     Ok(())

@@ -132,7 +132,7 @@ fn replicas_follow_their_pools_to_other_node_ids() {
     }
     let state = plan(&survivors, &on(1)).unwrap().state;
     assert!(state.nodes.keys().map(|node| node.0).eq([1, 2, 7]));
-    assert!(state.volumes[&VOLUME].replicas.values().map(|it| it.node.0).eq([2, 7]));
+    assert!(state.volumes[&VOLUME].replicas.values().map(|replica| replica.node.0).eq([2, 7]));
 }
 
 #[test]
@@ -176,7 +176,8 @@ fn committed_shrink_counts_before_the_engine_has_marked_it() {
     let mut cluster = Cluster::attached(&[1, 2]);
     cluster.leaves(2);
     let mut survivors = with_logs(&cluster.state, &cluster.state);
-    for found in survivors.iter_mut().flat_map(|it| it.replicas.values_mut().flatten()) {
+    for found in survivors.iter_mut().flat_map(|survivor| survivor.replicas.values_mut().flatten())
+    {
         found.isr = types::IsrMark::new(Epoch(1), 1, [replica(1), replica(2)]);
     }
     let Plan { state, volumes, .. } = plan(&survivors, &on(1)).unwrap();

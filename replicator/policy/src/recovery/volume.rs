@@ -23,12 +23,12 @@ pub(super) fn recover(
     if record.replicas.is_empty() {
         return None;
     }
-    let recorded = |it: &&ReplicaInfo| {
-        record.replicas.get(&it.replica).is_some_and(|r| r.incarnation == it.incarnation)
+    let recorded = |info: &&ReplicaInfo| {
+        record.replicas.get(&info.replica).is_some_and(|r| r.incarnation == info.incarnation)
     };
     let found: Vec<_> = survivors
         .iter()
-        .flat_map(|it| it.replicas.values().flatten())
+        .flat_map(|survivor| survivor.replicas.values().flatten())
         .filter(recorded)
         .cloned()
         .collect();
@@ -53,8 +53,10 @@ pub(super) fn recover(
             if let Some(doubt) = doubt {
                 fate = Fate::Unproved;
                 notes.push(doubt);
-                in_sync =
-                    preferred(record, &found, state, prefer).map_or(in_sync, |id| [id].into());
+                if let Some(chosen) = preferred(record, &found, state, prefer) {
+                    in_sync = [chosen].into();
+                }
+                // Any other replica may be newer, so it becomes an orphan and is not resynced (R31).
                 record.replicas.retain(|id, _| in_sync.contains(id));
             } else if !in_sync.is_disjoint(&record.isr) {
                 // An engine that still runs may be about to mark a shrink that Raft has committed.
@@ -72,9 +74,13 @@ pub(super) fn recover(
 /// it leaves no trace in the pools of the survivors.
 fn unseen_salvage(record: &Volume, unproved: bool, state: &State) -> Option<String> {
     // The doubt about an unproved volume already names its absent members.
-    let stale =
-        record.replicas.values().filter(|it| !(unproved && record.isr.contains(&it.replica)));
-    let absent = stale.filter(|it| state.is_down(it.node)).map(|it| format!("node {}", it.node));
+    let stale = record
+        .replicas
+        .values()
+        .filter(|replica| !(unproved && record.isr.contains(&replica.replica)));
+    let absent = stale
+        .filter(|replica| state.is_down(replica.node))
+        .map(|replica| format!("node {}", replica.node));
     let nodes = absent.reduce(|all, next| format!("{all} or {next}"))?;
     Some(format!(
         "if it was salvaged from its older replica on {nodes}, this undoes the salvage, and what \
@@ -93,8 +99,9 @@ fn preferred(
     let (name, wanted) = names.iter().find_map(|name| Some((name, prefer.get(name)?)))?;
     let node = state.nodes.values().find(|n| n.name == *wanted || n.node.to_string() == *wanted)?;
     let there = |id: &ReplicaId| record.replicas.get(id).is_some_and(|r| r.node == node.node);
-    let chosen = found.iter().map(|it| it.replica).find(there)?;
-    prefer.remove(name).map(|_| chosen)
+    let chosen = found.iter().map(|info| info.replica).find(there)?;
+    prefer.remove(name);
+    Some(chosen)
 }
 
 /// Makes `in_sync` the ISR, and keeps only the replicas that were found. An absent one may be
@@ -107,22 +114,23 @@ fn match_pools(
 ) {
     let nodes: Vec<_> = record.replicas.values().map(|replica| replica.node).collect();
     record.replicas.retain(|id, replica| {
-        let Some(found) = found.iter().find(|it| it.replica == *id) else { return false };
+        let Some(found) = found.iter().find(|info| info.replica == *id) else { return false };
         replica.size = found.size;
         replica.leaving &= nodes.iter().filter(|node| **node == replica.node).count() > 1;
         // It may have joined and left the ISR since the record was written, so a salvage must not
         // take it for older than it is.
         replica.left = None;
         if replica.state == ReplicaState::Creating {
-            (replica.state, replica.sealed) = (ReplicaState::Ready, found.sealed);
+            replica.state = ReplicaState::Ready;
+            replica.sealed = found.sealed;
         } else if replica.state == ReplicaState::Ready && found.isr.lists(*id) {
             replica.sealed = replica.sealed.max(found.sealed);
         }
         true
     });
-    let members = || found.iter().filter(|it| in_sync.contains(&it.replica));
-    let smallest = members().map(|it| it.size).min().unwrap_or(record.size);
-    let largest = found.iter().map(|it| it.size).fold(record.reserved(), u64::max);
+    let members = || found.iter().filter(|info| in_sync.contains(&info.replica));
+    let smallest = members().map(|info| info.size).min().unwrap_or(record.size);
+    let largest = found.iter().map(|info| info.size).fold(record.reserved(), u64::max);
     if largest > record.reserved() {
         record.requested_size = largest;
     }
@@ -130,7 +138,7 @@ fn match_pools(
     record.expanding = (largest > smallest).then_some(largest);
     if record.lifecycle != Lifecycle::Live {
         // Populating it again would overwrite what a later attachment wrote.
-        let used_since = members().any(|it| it.sealed > record.epoch);
+        let used_since = members().any(|info| info.sealed > record.epoch);
         record.lifecycle = Lifecycle::Live;
         match record.source.filter(|source| source.snapshot().is_none()) {
             Some(source) if used_since => {
@@ -155,7 +163,7 @@ fn end_attachment(record: &mut Volume, found: &[ReplicaInfo], state: &State) {
         None => Attachment::Detached,
     };
     record.internal = false;
-    let highest = found.iter().map(|it| it.sealed).fold(record.epoch, Epoch::max);
+    let highest = found.iter().map(|info| info.sealed).fold(record.epoch, Epoch::max);
     // Two recoveries that know nothing of each other must not grant the same epochs.
     let floor = metadata::generation::of(state.applied_term).saturating_mul(EPOCH_GAP);
     record.epoch = Epoch(floor.max(highest.0 + EPOCH_GAP));
@@ -171,7 +179,7 @@ fn keep_snapshots(
 ) {
     let record = &mut entry.volume;
     for snapshot in &mut entry.snapshots {
-        let has_it = |id: &&ReplicaId| match found.iter().find(|it| it.replica == **id) {
+        let has_it = |id: &&ReplicaId| match found.iter().find(|info| info.replica == **id) {
             Some(found) => found.snapshots.contains(&snapshot.snapshot),
             None => snapshot.replicas.contains(*id),
         };
@@ -179,15 +187,19 @@ fn keep_snapshots(
     }
     if record.lifecycle == Lifecycle::SnapshotsOnly {
         // Snapshots never change, so the replicas that have most of them are in sync.
-        let ready = || entry.snapshots.iter().filter(|it| it.state == SnapshotState::Ready);
-        let count = |id: &ReplicaId| ready().filter(|it| it.replicas.contains(id)).count();
-        let rank = |it: &metadata::Replica| (it.state == ReplicaState::Ready, count(&it.replica));
+        let ready =
+            || entry.snapshots.iter().filter(|snapshot| snapshot.state == SnapshotState::Ready);
+        let count =
+            |id: &ReplicaId| ready().filter(|snapshot| snapshot.replicas.contains(id)).count();
+        let rank = |replica: &metadata::Replica| {
+            (replica.state == ReplicaState::Ready, count(&replica.replica))
+        };
         let best = record.replicas.values().map(rank).max();
         record.isr = record
             .replicas
             .values()
-            .filter(|it| Some(rank(it)) == best)
-            .map(|it| it.replica)
+            .filter(|replica| Some(rank(replica)) == best)
+            .map(|replica| replica.replica)
             .collect();
     }
     entry.snapshots.retain_mut(|snapshot| {

@@ -49,7 +49,7 @@ impl Case {
         let exclude = vec![NodeId(1), NodeId(2)];
         let request = Request { size: GIB, repl: 1, exclude, ..Request::default() };
         let data = Data { bytes, sender: NodeId(1) };
-        let nodes = self.targets().place(request, Some(data)).map_err(|it| it.to_string())?;
+        let nodes = self.targets().place(request, Some(data)).map_err(|error| error.to_string())?;
         let volume = VolumeId(Uuid::from_u128(id.into()));
         self.cluster.done(Command::CreateVolume {
             volume,
@@ -237,7 +237,7 @@ fn pool_must_have_space_for_the_snapshots() {
         let rebuild = case.targets().place_another(&case.cluster.state.volumes[&VOLUME], vec![]);
         let new = case.targets().place(Request { size: GIB, repl: 3, ..Request::default() }, None);
         assert_eq!([rebuild.is_some(), new.is_ok()], expected, "{snapshots}");
-        assert!(new.err().is_none_or(|it| it.to_string().contains("at most 4096 snapshots")));
+        assert!(new.err().is_none_or(|error| error.to_string().contains("at most 4096 snapshots")));
     }
 }
 

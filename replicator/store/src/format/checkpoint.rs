@@ -216,7 +216,8 @@ impl Encoder {
         &mut self,
         index: ReplicaIndex,
         attrs: &Attributes,
-        (relative, mapped): (ReplicaIndex, u32),
+        relative: ReplicaIndex,
+        mapped: u32,
         snapshots: &[Snapshot],
     ) {
         let Attributes { volume, replica, incarnation, size, instance, .. } = *attrs;
@@ -230,7 +231,9 @@ impl Encoder {
             Some(Change::Isr { mark: attrs.isr }),
             attrs.in_use.map(|boot| Change::InUse { boot }),
         ];
-        changes.iter().flatten().for_each(|change| record::encode(index, change, &mut self.buffer));
+        for change in changes.iter().flatten() {
+            record::encode(index, change, &mut self.buffer);
+        }
         let mut out = self.entry(MEMBER, index);
         out.u32(relative.0);
         out.u32(mapped);
@@ -248,7 +251,9 @@ impl Encoder {
     ) {
         for (number, (rank, counts)) in (0..).zip(all) {
             let mut out = self.entry(VERSION, index);
-            [number, rank, counts.mapped, counts.exclusive].into_iter().for_each(|it| out.u32(it));
+            for field in [number, rank, counts.mapped, counts.exclusive] {
+                out.u32(field);
+            }
         }
     }
 
@@ -324,12 +329,13 @@ impl Encoder {
             }
             if done.is_multiple_of(ROWS) {
                 self.entry(table as u8, index).u8(0);
-                (count_at, above) = (self.buffer.len() - 1, [0; N]);
+                count_at = self.buffer.len() - 1;
+                above = [0; N];
             }
             self.buffer[count_at] += 1;
-            row.iter()
-                .zip(above)
-                .for_each(|(number, above)| Writer(&mut self.buffer).varint(number ^ above));
+            for (number, above) in row.iter().zip(above) {
+                Writer(&mut self.buffer).varint(number ^ above);
+            }
             above = row;
         }
         None
@@ -517,7 +523,7 @@ mod tests {
         let snapshot = Snapshot { snapshot: SnapshotId::default(), version: Version(1), size: 0 };
         let replica = |snapshots: &[Snapshot]| {
             bytes(|out| {
-                out.replica(INDEX, &attrs, (INDEX, 0), snapshots);
+                out.replica(INDEX, &attrs, INDEX, 0, snapshots);
                 out.versions(INDEX, std::iter::repeat_n(Default::default(), snapshots.len() + 1));
             })
         };

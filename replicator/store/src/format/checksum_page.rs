@@ -67,18 +67,17 @@ impl ChecksumPage {
                 damaged |= !types::is_zeros(block);
             } else if header.sequence > newest.sequence {
                 bytemuck::cast_slice_mut(&mut newest.words).copy_from_slice(&block[HEADER..]);
-                (newest.sequence, newest.durable) = (header.sequence, copy);
+                newest.sequence = header.sequence;
+                newest.durable = copy;
             } else if header.sequence == newest.sequence {
                 newest.durable = header.first & 1;
             }
         }
         if damaged {
             // The missing words may have been in the damaged copy.
-            newest
-                .words
-                .iter_mut()
-                .filter(|word| **word == MISSING)
-                .for_each(|word| *word = UNKNOWN);
+            for word in newest.words.iter_mut().filter(|word| **word == MISSING) {
+                *word = UNKNOWN;
+            }
         }
         newest
     }
@@ -88,7 +87,8 @@ impl ChecksumPage {
     pub(crate) fn next_version(&mut self, pool: PoolId, page: u32, sequence: u64) -> (Buf, u64) {
         let sequence = sequence.max(self.sequence.saturating_add(1));
         let first = 1 - self.durable;
-        (self.sequence, self.durable) = (sequence, first);
+        self.sequence = sequence;
+        self.durable = first;
         let header = Header { magic: MAGIC, crc: 0, sequence, page, first, pool: *pool.as_bytes() };
         let mut buf = BufMut::with_len(BLOCK as usize);
         let bytes = buf.as_mut_slice();

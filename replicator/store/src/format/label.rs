@@ -23,8 +23,10 @@ pub(crate) const LABEL_BYTES: usize = 24 << 10;
 /// Converts a UUID to a GUID, whose first three fields are little-endian.
 const fn guid(uuid: [u8; 16]) -> [u8; 16] {
     let mut guid = uuid;
-    (guid[0], guid[1], guid[2], guid[3]) = (uuid[3], uuid[2], uuid[1], uuid[0]);
-    (guid[4], guid[5], guid[6], guid[7]) = (uuid[5], uuid[4], uuid[7], uuid[6]);
+    guid.swap(0, 3);
+    guid.swap(1, 2);
+    guid.swap(4, 5);
+    guid.swap(6, 7);
     guid
 }
 

@@ -289,7 +289,8 @@ impl Layout {
         (physical.0 / self.page_extents..).map_while(move |page| {
             let count = left.min(per_page - first);
             let words = first as u16..(first + count) as u16;
-            (first, left) = (0, left - count);
+            first = 0;
+            left -= count;
             (count > 0).then_some((page, words))
         })
     }

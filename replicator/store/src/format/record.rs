@@ -175,7 +175,9 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Redirected { first, fingerprints } => {
             out.block(*first);
             out.u8((fingerprints.len() - 1) as u8);
-            fingerprints.iter().for_each(|fingerprint| out.fingerprint(*fingerprint));
+            for fingerprint in fingerprints.iter() {
+                out.fingerprint(*fingerprint);
+            }
         }
         Change::Confirmed { first, count } => {
             out.block(*first);

@@ -49,15 +49,13 @@ impl CatalogWriter {
         append: bool,
         ios: &mut InFlight,
     ) -> Option<Output> {
-        let updates = self
-            .queue
-            .iter()
-            .map(|it| (it.segment.bytes.len(), it.append))
-            .chain([(bytes.len(), append)]);
-        let size = updates.fold(
-            self.durable.bytes.len(),
-            |size, (len, append)| if append { size + len } else { len },
-        );
+        // The size of the catalog after the queued updates and this one.
+        let mut size = self.durable.bytes.len();
+        for update in &self.queue {
+            let len = update.segment.bytes.len();
+            size = if update.append { size + len } else { len };
+        }
+        size = if append { size + bytes.len() } else { bytes.len() };
 
         let size = size as u64;
         let limit = self.layout.catalog_bytes() - HEADER as u64;
@@ -76,7 +74,8 @@ impl CatalogWriter {
         let fits = (self.used + segment.encoded_len()) as u64 <= self.layout.catalog_bytes();
         if *append && !(self.aligned && fits) {
             // One segment takes less space than several.
-            (segment.bytes, *append) = ([&self.durable.bytes[..], &segment.bytes].concat(), false);
+            segment.bytes = [&self.durable.bytes[..], &segment.bytes].concat();
+            *append = false;
         }
         let (offset, erase) = if *append { (self.used as u64, 0) } else { (0, self.used) };
         Some(ios.write_durably(
@@ -91,7 +90,9 @@ impl CatalogWriter {
             && let Some(Update { op, segment, append }) = self.queue.pop_front()
         {
             if !append {
-                (self.used, self.aligned, self.durable) = (0, true, Catalog::default());
+                self.used = 0;
+                self.aligned = true;
+                self.durable = Catalog::default();
             }
             self.used += segment.encoded_len();
             self.durable.sequence = segment.sequence;

@@ -81,7 +81,9 @@ impl Pool {
         for run in holes.collect::<SmallVec<[_; 4]>>().chunk_by(|a, b| a.0.precedes(b.0)) {
             let fingerprints = run.iter().map(|(_, fingerprint)| *fingerprint).collect();
             self.commit(index, &Change::Redirected { first: run[0].0, fingerprints });
-            run.iter().for_each(|(block, _)| self.redirected.begin((index, *block)));
+            for (block, _) in run.iter() {
+                self.redirected.begin((index, *block));
+            }
             let state = self.state();
             let logical = run[0].0.logical;
             if state.versions(index).family().is_dense(logical, state.layout().extent_blocks()) {
@@ -172,7 +174,9 @@ impl Pool {
         };
         if let Some(present) = self.state().family(extent.0).and_then(|of| of.sparse_base(redirect))
         {
-            present.holes(words.len()).for_each(|hole| words[hole] = ZEROS_CRC);
+            for hole in present.holes(words.len()) {
+                words[hole] = ZEROS_CRC;
+            }
         }
         self.write_copy(extent, (redirect.base, redirect.physical), &words, within, data)
     }

@@ -73,7 +73,7 @@ pub(super) enum Purpose {
         at: u32,
         mode: ReadMode,
     },
-    /// Likewise; see `Pool::check`.
+    /// For the part of a check or repair `op` that starts at its byte `at`; see `Pool::check`.
     Check {
         op: Key,
         at: u32,

@@ -106,7 +106,9 @@ impl Pool {
     ) -> Self {
         let state = journal.state();
         let mut syncs = Syncs::default();
-        state.replicas().for_each(|(index, _)| syncs.add_replica(index));
+        for (index, _) in state.replicas() {
+            syncs.add_replica(index);
+        }
         Self {
             secret: journal.secret(),
             boot,

@@ -54,7 +54,9 @@ impl Reads {
                 Purpose::Merge(extent) => Some(Completion::MergeRead { extent, done }),
                 Purpose::Request { op, at, mode } => owner(op).and_then(|owner| {
                     let verdict = judge(checksums, owner, &read, done, mode);
-                    if let (None, ReadMode::Serve { retries }) = (&verdict, mode) {
+                    if verdict.is_none()
+                        && let ReadMode::Serve { retries } = mode
+                    {
                         let mode = ReadMode::Serve { retries: retries - 1 };
                         let purpose = Purpose::Request { op, at, mode };
                         begin(purpose, read.span, read.pinned, checksums, space, ios, out);

@@ -198,7 +198,9 @@ mod tests {
         for (syncing, written) in (0..5).flat_map(|a| (0..5).map(move |b| (a, b))) {
             let mut redirected = RedirectedBlocks::default();
             let all = syncing + written;
-            (0..=all).for_each(|within| redirected.begin(block(within)));
+            for within in 0..=all {
+                redirected.begin(block(within));
+            }
             redirected.write_ended((0..syncing).map(block));
             redirected.sync_began();
             redirected.write_ended((syncing..all).map(block));

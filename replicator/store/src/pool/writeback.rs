@@ -221,14 +221,23 @@ impl Writeback {
                 // It is queued again for as long as the replica is behind.
                 Job::CatchUp(_) => {}
                 Job::Memory if pages.is_empty() => {
-                    self.jobs.extend((from > 0).then_some((job, 0)));
+                    // The sweep has reached the end of the table, and wraps around.
+                    if from > 0 {
+                        self.jobs.push_back((job, 0));
+                    }
                     continue;
                 }
                 Job::Memory => self.sweep = next.unwrap_or(0),
-                _ => self.jobs.extend(next.map(|next| (job, next))),
+                _ => {
+                    if let Some(next) = next {
+                        self.jobs.push_back((job, next));
+                    }
+                }
             }
-            (self.stage, self.pages) = (Stage::Writing, pages);
-            self.waiter = waiter.filter(|_| next.is_none());
+            self.stage = Stage::Writing;
+            self.pages = pages;
+            let is_last_batch = next.is_none();
+            self.waiter = if is_last_batch { waiter } else { None };
             return None;
         }
     }

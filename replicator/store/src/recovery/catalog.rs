@@ -22,7 +22,8 @@ pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
     let mut used = 0;
     let copies = [0, 1].map(|copy| {
         let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes());
-        let last = area.as_slice().chunks(BLOCK as usize).rposition(|it| !types::is_zeros(it));
+        let last =
+            area.as_slice().chunks(BLOCK as usize).rposition(|block| !types::is_zeros(block));
         used = used.max(last.map_or(0, |last| (last + 1) * BLOCK as usize));
         Catalog::decode_all(area.as_slice())
     });

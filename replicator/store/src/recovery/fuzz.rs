@@ -140,7 +140,9 @@ fn state(count: usize) -> PoolState {
 #[test]
 fn records_keep_their_bytes() {
     let mut bytes = Vec::new();
-    changes().iter().for_each(|change| record::encode(ReplicaIndex(1), change, &mut bytes));
+    for change in changes().iter() {
+        record::encode(ReplicaIndex(1), change, &mut bytes);
+    }
     assert_eq!(
         types::crc32c(&bytes),
         105_387_151,

@@ -182,7 +182,9 @@ impl<'a> OfflinePool<'a> {
                 clean: attrs.in_use.is_none(),
                 head: (!attrs.snapshots_only).then(|| image(None, attrs.size)),
                 snapshots: snapshots
-                    .map(|it| (it.snapshot, image(Some(it.version), it.size)))
+                    .map(|snapshot| {
+                        (snapshot.snapshot, image(Some(snapshot.version), snapshot.size))
+                    })
                     .collect(),
             }
         };

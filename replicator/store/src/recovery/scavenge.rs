@@ -39,7 +39,8 @@ pub(super) fn scavenge(
             }
         }
         if let Ok((found, checkpoint)) = replay::checkpoint(disk, &layout, area, generation) {
-            (state, next) = (found, checkpoint.first_lsn);
+            state = found;
+            next = checkpoint.first_lsn;
             break;
         }
     }

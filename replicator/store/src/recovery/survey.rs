@@ -148,7 +148,11 @@ fn newest(disk: &mut dyn PoolDisk, any: Superblock) -> Result<(Superblock, Vec<u
             Err(error) => return Err(error),
         }
     }
-    let newest = valid.iter().map(|(_, it)| *it).max_by_key(|it| it.sequence).unwrap_or(any);
+    let newest = valid
+        .iter()
+        .map(|(_, superblock)| *superblock)
+        .max_by_key(|superblock| superblock.sequence)
+        .unwrap_or(any);
     // If the pool has grown since `any`, superblock C has moved and counts as stale.
     let offsets = newest.layout.superblocks().into_iter();
     Ok((newest, offsets.filter(|offset| !valid.contains(&(*offset, newest))).collect()))

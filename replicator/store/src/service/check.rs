@@ -104,11 +104,11 @@ pub(super) fn read_ended(
 
     let replica = pool.state().replica(index);
     let version = replica.and_then(|replica| replica.version(scope.snapshot));
-    let (Some(replica), Some((version, _))) = (replica.map(|of| of.attrs().replica), version)
-    else {
+    let Some((replica, (version, _))) = replica.zip(version) else {
         op.fail(WireError::NoSnapshot);
         return try_finish(pool, sessions, key, out);
     };
+    let replica = replica.attrs().replica;
     for (block, within) in found.iter().zip((within..).step_by(BLOCK as usize)) {
         let offset = scope.offset + u64::from(within);
         match (block, data) {

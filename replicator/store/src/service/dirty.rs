@@ -157,7 +157,8 @@ mod tests {
         let mut first = Some(0);
         while let Some(Reply::Dirty { regions, next, .. }) = first.map(|at| maps.list(index, at)) {
             listed.extend(regions.iter().map(|(region, _)| u64::from(*region)));
-            (pages, first) = (pages + 1, next);
+            pages += 1;
+            first = next;
         }
         assert!(pages == 2 && listed.into_iter().eq(1..page + 3));
     }

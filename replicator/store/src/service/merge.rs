@@ -239,7 +239,9 @@ impl Merges {
     fn sleep(&mut self, pool: &Pool, time: Duration, out: &mut Vec<Output>) {
         let until = pool.now().after(time);
         self.pace = Pace::Sleeping { until };
-        out.extend((!time.is_zero()).then_some(Output::Timer(until)));
+        if !time.is_zero() {
+            out.push(Output::Timer(until));
+        }
     }
 
     /// Starts the next round if it is due, or requests the sync of the current one.
@@ -262,7 +264,9 @@ impl Merges {
         if self.round.keys().any(|extent| !pool.is_arriving(*extent))
             && self.round.values().all(|merge| matches!(merge.stage, Stage::Filled))
         {
-            self.round.values_mut().for_each(|merge| merge.stage = Stage::Syncing);
+            for merge in self.round.values_mut() {
+                merge.stage = Stage::Syncing;
+            }
             pool.sync_merges();
         }
     }
@@ -380,7 +384,9 @@ impl Merges {
                 Ok(false) => Err(salvage),
                 Ok(true) => {
                     let (data, lost) = salvage.finish(pool.secret());
-                    if let (Some(within), Some(family)) = (lost, pool.state().family(extent.0)) {
+                    if let Some(within) = lost
+                        && let Some(family) = pool.state().family(extent.0)
+                    {
                         let replica = pool.state()[user(family, &redirect)].attrs().replica;
                         let first = layout.physical_at(start).1;
                         let offset = u64::from(extent.1.0) * layout.extent_size + first + within;

@@ -156,13 +156,14 @@ impl Service {
                 pool,
                 sessions,
                 caller,
-                (snapshot, offset),
+                snapshot,
+                offset,
                 Replacement::Data(data),
                 out,
             )?,
             Request::RepairChecksum { snapshot, offset, crc } => {
                 let checksum = Replacement::Checksum(crc);
-                repair::begin(pool, sessions, caller, (snapshot, offset), checksum, out)?
+                repair::begin(pool, sessions, caller, snapshot, offset, checksum, out)?
             }
             Request::Unverified { first } => {
                 sessions.reply(pool, caller, query::unverified(pool, caller.replica, first), out)
@@ -204,7 +205,7 @@ impl Service {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
             }
             Request::Revert { snapshot, era } => {
-                revert::start(pool, sessions, caller, (snapshot, stamp(era)), out)?;
+                revert::start(pool, sessions, caller, snapshot, stamp(era), out)?;
                 self.dirty.remove_replica(caller.replica);
             }
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,

@@ -38,7 +38,8 @@ fn ever_used(state: &PoolState, index: ReplicaIndex, first: u32) -> Reply {
     let replica = &state[index];
     let layout = state.layout();
     let count = regions(replica.attrs().size) as u32;
-    let (first, end) = (first.min(count), first.saturating_add(ALLOCATED_REGIONS).min(count));
+    let end = first.saturating_add(ALLOCATED_REGIONS).min(count);
+    let first = first.min(count);
     // Where it has no write-intent record, all versions of a clone still map what it inherited. Only the
     // head of a deleted volume does not.
     let version = replica.snapshots().first().map(|found| found.version);

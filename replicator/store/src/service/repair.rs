@@ -33,7 +33,8 @@ pub(super) fn begin(
     pool: &mut Pool,
     sessions: &mut Sessions,
     caller: &Caller,
-    (snapshot, offset): (Option<SnapshotId>, u64),
+    snapshot: Option<SnapshotId>,
+    offset: u64,
     replacement: Replacement,
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {

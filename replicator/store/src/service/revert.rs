@@ -14,7 +14,8 @@ pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
     caller: &Caller,
-    (snapshot, stamp): (SnapshotId, EraStamp),
+    snapshot: SnapshotId,
+    stamp: EraStamp,
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let index = caller.replica;

@@ -51,7 +51,10 @@ impl Salvage {
             }
             (Some(_), Err(_)) => self.at += 1,
             (None, Ok(_)) if self.tried => return Ok(true),
-            (None, Ok(_)) => (self.at, self.tried) = (0, true),
+            (None, Ok(_)) => {
+                self.at = 0;
+                self.tried = true;
+            }
             (None, Err(errno)) => return Err(errno),
         }
         Ok(self.missing.is_empty())

@@ -138,7 +138,9 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
             let (page, first) = self.page_mut(logical);
             page.entries[first..][..reused.len()].copy_from_slice(reused);
         }
-        added.iter().for_each(|(key, value)| self.push(logical, *key, *value));
+        for (key, value) in added.iter() {
+            self.push(logical, *key, *value);
+        }
     }
 
     fn insert_at(&mut self, logical: LogicalExtent, at: usize, entry: (K, V)) {
@@ -148,7 +150,9 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
             page.entries.reserve_exact((page.entries.len() / 4).max(4));
         }
         page.entries.insert(first + at, entry);
-        page.ends_from(logical).for_each(|end| *end += 1);
+        for end in page.ends_from(logical) {
+            *end += 1;
+        }
         self.len += 1;
     }
 
@@ -175,7 +179,9 @@ impl<K: Copy + Ord, V: Copy> ByExtent<K, V> {
         self.len -= positions.len();
         let (page, first) = self.page_mut(logical);
         page.entries.drain(first + positions.start..first + positions.end);
-        page.ends_from(logical).for_each(|end| *end -= positions.len() as u32);
+        for end in page.ends_from(logical) {
+            *end -= positions.len() as u32;
+        }
         if page.entries.is_empty() {
             self.pages.remove(logical.0 / PAGE);
         } else if page.entries.capacity() > 4 * page.entries.len() {
@@ -229,7 +235,9 @@ mod tests {
         let mut map = ByExtent::default();
         let logical_range = (0..100_000).map(LogicalExtent);
         assert!(logical_range.clone().all(|logical| map.insert(logical, 0, ())));
-        logical_range.for_each(|logical| map.retain(logical, |_| false));
+        for logical in logical_range {
+            map.retain(logical, |_| false);
+        }
         assert!(map.is_empty() && map.pages.range(0..u32::MAX).next().is_none());
     }
 }

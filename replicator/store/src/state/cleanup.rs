@@ -58,7 +58,9 @@ impl Cleanup {
     /// Frees about `work` extents of a deleted replica, or else releases some of its memory.
     pub(super) fn free_deleted(&mut self, work: usize, out: &mut Released) {
         let Some(remains) = self.deleted.front_mut() else { return };
-        if let (Some(family), Some(next)) = (&remains.family, remains.next) {
+        if let Some(family) = &remains.family
+            && let Some(next) = remains.next
+        {
             remains.next = family.free_from(next, work, &mut out.freed);
             if remains.next.is_some() {
                 return;
@@ -66,7 +68,9 @@ impl Cleanup {
         }
         let mut family = remains.family.as_mut().map(Arc::make_mut);
         for _ in 0..DROPS_PER_STEP {
-            if !remains.intents.drop_some() && !family.as_mut().is_some_and(|it| it.drop_some()) {
+            if !remains.intents.drop_some()
+                && !family.as_mut().is_some_and(|family| family.drop_some())
+            {
                 self.deleted.pop_front();
                 return;
             }

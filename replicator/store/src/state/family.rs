@@ -146,7 +146,7 @@ impl Family {
     fn count_member(&mut self, index: ReplicaIndex, mapped: i32) {
         self.members
             .entry(index)
-            .and_modify(|it| it.mapped = it.mapped.saturating_add_signed(mapped));
+            .and_modify(|member| member.mapped = member.mapped.saturating_add_signed(mapped));
     }
 
     /// Gives replica `index` a copy of `source`. For a new member, the copy is its head.
@@ -315,9 +315,11 @@ impl Family {
         while !self.is_base(logical, physical) {
             if let [Some(user), other] = self.users(logical, physical) {
                 let heir = self.owner(user);
-                return out
-                    .heirs
-                    .extend((other.is_none() && self.head(heir) == user).then_some(heir));
+                // A head that has become the only user may write to the extent in place.
+                if other.is_none() && self.head(heir) == user {
+                    out.heirs.insert(heir);
+                }
+                return;
             }
             out.freed.push(physical);
             self.occupied -= 1;
@@ -377,7 +379,8 @@ impl Family {
             if holes.present.has(block.within) && !(top && arriving(block)) {
                 return Some((physical, false));
             }
-            (physical, top) = (holes.base.get()?, false);
+            physical = holes.base.get()?;
+            top = false;
         }
         Some((physical, top))
     }
@@ -502,7 +505,8 @@ impl Family {
         out: &mut Released,
     ) -> bool {
         self.sweep_ahead(logical, out);
-        let valid = self.redirect(logical, physical).is_some_and(|it| self.is_confirmed(&it));
+        let valid =
+            self.redirect(logical, physical).is_some_and(|redirect| self.is_confirmed(&redirect));
         if valid && let Some(base) = self.remove_holes(logical, physical) {
             self.release(logical, base, out);
         }

@@ -40,7 +40,9 @@ impl StateImage {
             }
             let mut add = |index, part| parts.push_back((index, Arc::clone(&family), part));
             let members = || family.members().keys().copied();
-            members().for_each(|index| add(index, Part::Replica(replica(index))));
+            for index in members() {
+                add(index, Part::Replica(replica(index)));
+            }
             for index in members() {
                 add(index, Part::Versions(replica(index)));
                 add(index, Part::Table(replica(index), Table::Intents));
@@ -62,12 +64,25 @@ impl StateImage {
         let from = std::mem::take(&mut self.next);
         match part {
             Part::Replica(replica) => {
-                let member = (family.representative(), family.members()[&index].mapped);
-                out.replica(index, &replica.attrs, member, &replica.snapshots);
+                let mapped = family.members()[&index].mapped;
+                out.replica(
+                    index,
+                    &replica.attrs,
+                    family.representative(),
+                    mapped,
+                    &replica.snapshots,
+                );
             }
             Part::Versions(replica) => {
-                let all = replica.snapshots.iter().map(|it| it.version).chain([family.head(index)]);
-                out.versions(index, all.map(|it| (runs.rank(it) as u32, family.counts(it))));
+                let all = replica
+                    .snapshots
+                    .iter()
+                    .map(|snapshot| snapshot.version)
+                    .chain([family.head(index)]);
+                out.versions(
+                    index,
+                    all.map(|version| (runs.rank(version) as u32, family.counts(version))),
+                );
             }
             Part::Table(replica, table) => {
                 let next = match table {
@@ -86,9 +101,9 @@ impl StateImage {
                 }
             }
             Part::Unconfirmed => {
-                family
-                    .unconfirmed()
-                    .for_each(|(index, block, _, of)| out.unconfirmed(index, block, of));
+                for (index, block, _, of) in family.unconfirmed() {
+                    out.unconfirmed(index, block, of);
+                }
             }
         }
         self.parts.pop_front();
@@ -133,7 +148,7 @@ impl PoolState {
                 let version = replica
                     .snapshots
                     .get(number as usize)
-                    .map_or(family.head(index), |it| it.version);
+                    .map_or(family.head(index), |snapshot| snapshot.version);
                 require(family.restore_version(version, rank, counts), "invalid version")
             }),
             Entry::Intents(rows) => self.modify(index, |replica, _, _| {
@@ -148,25 +163,26 @@ impl PoolState {
                 )
             }),
             Entry::LastRuns(rows) => self.modify(index, |_, family, used| {
-                rows.iter()
-                    .try_for_each(|&(logical, mapping)| own(used, family, logical, mapping))?;
+                for &(logical, mapping) in &rows {
+                    own(used, family, logical, mapping)?;
+                }
                 require(family.runs_mut().restore_last(&rows), "invalid extent map entry")
             }),
             Entry::EarlierRuns(rows) => self.modify(index, |_, family, used| {
-                rows.into_iter().try_for_each(|(logical, rank, mapping)| {
+                for (logical, rank, mapping) in rows {
                     own(used, family, logical, mapping)?;
                     let valid = family.runs_mut().restore_earlier(logical, rank as usize, mapping);
-                    require(valid, "invalid extent map entry")
-                })
+                    require(valid, "invalid extent map entry")?;
+                }
+                Ok(())
             }),
             Entry::Holes(rows) => self.modify(index, |_, family, used| {
-                rows.into_iter().try_for_each(|(logical, physical, holes)| {
+                for (logical, physical, holes) in rows {
                     own(used, family, logical, holes.base)?;
-                    require(
-                        family.restore_holes(logical, physical, holes),
-                        "invalid redirect extent",
-                    )
-                })
+                    let valid = family.restore_holes(logical, physical, holes);
+                    require(valid, "invalid redirect extent")?;
+                }
+                Ok(())
             }),
         }
     }

@@ -105,7 +105,9 @@ impl ReplicaState {
         if first.0 as usize + count as usize > layout::regions(self.attrs.size) {
             return Err(Contradiction("region out of range"));
         }
-        (first.0..first.0 + count).for_each(|region| self.intents.set(region, stamp));
+        for region in first.0..first.0 + count {
+            self.intents.set(region, stamp);
+        }
         Ok(())
     }
 
@@ -125,7 +127,7 @@ pub(crate) struct PoolState {
     layout: Layout,
     /// Shared with the [`StateImage`] of a checkpoint in progress.
     replicas: BTreeMap<ReplicaIndex, Arc<ReplicaState>>,
-    /// Likewise.
+    /// Shared with the [`StateImage`] of a checkpoint in progress.
     families: BTreeMap<FamilyIndex, Arc<Family>>,
     used: Used,
     /// The number of redirect extents in all families.
@@ -387,7 +389,7 @@ impl PoolState {
         let layout = self.layout;
         let from = out.freed.len();
         self.modify(index, |replica, family, used| {
-            replica.apply(index, change, (family, used), &layout, out)?;
+            replica.apply(index, change, family, used, &layout, out)?;
             used.free(&out.freed[from..]);
             replica.growth -= (out.freed.len() - from) as i64;
             Ok(())
@@ -434,7 +436,9 @@ impl PoolState {
                 relatives.copy(found.ok_or(Contradiction("invalid clone"))?.version, index);
                 Ok(())
             })?;
-            (family, attrs.replaced, attrs.last_closed) = (self[source].family, CLONED, CLONED);
+            family = self[source].family;
+            attrs.replaced = CLONED;
+            attrs.last_closed = CLONED;
         } else {
             self.families.insert(family, Arc::new(Family::new(index)));
         }
@@ -556,7 +560,8 @@ impl ReplicaState {
         &mut self,
         index: ReplicaIndex,
         change: &Change,
-        (family, used): (&mut Family, &mut Used),
+        family: &mut Family,
+        used: &mut Used,
         layout: &Layout,
         out: &mut Released,
     ) -> Result<(), Contradiction> {
@@ -564,18 +569,25 @@ impl ReplicaState {
         let fits = |first: LogicalBlock, count| {
             usize::from(first.within) + count <= layout.extent_blocks()
         };
-        let find = |id| self.find(id).map(|it| it.version).ok_or(Contradiction("no such snapshot"));
+        let find = |id| {
+            self.find(id).map(|snapshot| snapshot.version).ok_or(Contradiction("no such snapshot"))
+        };
         match *change {
             Change::Create { .. } => {}
             Change::Delete => {
-                let all = self.snapshots.drain(..).map(|it| it.version).chain([family.head(index)]);
+                let all = self
+                    .snapshots
+                    .drain(..)
+                    .map(|snapshot| snapshot.version)
+                    .chain([family.head(index)]);
                 family.remove(index, all.collect(), out);
             }
             Change::Resize { size } => self.attrs.size = size,
             Change::Seal { epoch, instance } => {
                 require(epoch >= self.attrs.sealed, "the sealed epoch decreases")?;
-                (self.attrs.sealed, self.attrs.instance, self.attrs.leased) =
-                    (epoch, instance, None);
+                self.attrs.sealed = epoch;
+                self.attrs.instance = instance;
+                self.attrs.leased = None;
             }
             Change::Isr { mark } => self.attrs.isr = self.attrs.isr.max(mark),
             Change::Reassign { volume } => self.attrs.volume = volume,

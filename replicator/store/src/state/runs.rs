@@ -95,7 +95,9 @@ impl Runs {
     }
 
     fn renumber(&mut self, ranks: Range<usize>) {
-        ranks.for_each(|rank| self.ranks[self.order[rank].0 as usize] = rank);
+        for rank in ranks {
+            self.ranks[self.order[rank].0 as usize] = rank;
+        }
     }
 
     /// Adds a version that maps what `source` maps.
@@ -312,7 +314,9 @@ impl Runs {
         let valid = rank < self.order.len() && self.splits() == 0;
         if valid {
             self.order.swap(present, rank);
-            [present, rank].into_iter().for_each(|rank| self.renumber(rank..rank + 1));
+            for rank in [present, rank] {
+                self.renumber(rank..rank + 1);
+            }
         }
         valid
     }

@@ -83,7 +83,9 @@ impl Sweep {
 
     /// Takes the oldest removal, if it is complete.
     pub(super) fn take_complete(&mut self) -> Option<Removal> {
-        self.removals.front().filter(|removal| removal.end <= self.position)?;
+        if self.removals.front()?.end > self.position {
+            return None;
+        }
         let complete = self.removals.pop_front();
         if self.removals.is_empty() {
             *self = Self::default();

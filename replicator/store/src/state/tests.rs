@@ -25,7 +25,7 @@ struct Model {
 
 impl Model {
     fn users(&self, physical: PhysicalExtent) -> usize {
-        self.maps.values().flat_map(Map::values).filter(|it| **it == physical).count()
+        self.maps.values().flat_map(Map::values).filter(|mapped| **mapped == physical).count()
     }
 
     fn needed(&self) -> BTreeSet<PhysicalExtent> {
@@ -40,7 +40,8 @@ impl Model {
     /// The extents that each head may overwrite.
     fn writable(&self) -> BTreeSet<(ReplicaIndex, PhysicalExtent)> {
         let heads = self.maps.iter().filter(|((_, snapshot), _)| snapshot.is_none());
-        let all = heads.flat_map(|((index, _), map)| map.values().map(|it| (*index, *it)));
+        let all =
+            heads.flat_map(|((index, _), map)| map.values().map(|physical| (*index, *physical)));
         all.filter(|(_, physical)| !self.is_shared(*physical)).collect()
     }
 
@@ -112,8 +113,9 @@ impl Model {
                 self.maps.get_mut(&(index, None))?.remove(&logical);
                 Change::Unmap { first: logical, count: 1 }
             }
-            (_, None) if map.get(&logical).is_none_or(|it| self.is_shared(*it)) => {
-                let physical = (0..1000).map(PhysicalExtent).find(|it| !state.is_used(*it))?;
+            (_, None) if map.get(&logical).is_none_or(|physical| self.is_shared(*physical)) => {
+                let physical =
+                    (0..1000).map(PhysicalExtent).find(|physical| !state.is_used(*physical))?;
                 let old = self.maps.get_mut(&(index, None))?.insert(logical, physical);
                 self.bases.extend(old.map(|old| (physical, (logical, old))));
                 old.map_or(Change::Map { logical, physical }, |_| Change::MapRedirect {
@@ -148,7 +150,9 @@ impl Model {
             assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
             assert!(
                 snapshot.is_some()
-                    || map.iter().all(|(at, it)| versions.is_shared(*at) == self.is_shared(*it))
+                    || map
+                        .iter()
+                        .all(|(at, physical)| versions.is_shared(*at) == self.is_shared(*physical))
             );
             assert!(
                 state[index].repeated() >= self.repeated(index) || !state[index].was_reverted()
@@ -178,12 +182,15 @@ impl Model {
     }
 
     fn compare(&self, state: &PoolState) {
-        let used = (0..state.layout.extents).map(PhysicalExtent).filter(|it| state.is_used(*it));
+        let used = (0..state.layout.extents)
+            .map(PhysicalExtent)
+            .filter(|physical| state.is_used(*physical));
         assert_eq!((used.collect(), state.redirects()), (self.needed(), self.bases.len()));
         for (&(index, snapshot), map) in &self.maps {
             let versions = state.versions(index);
             let version = state[index].version(snapshot).unwrap().0;
-            let exclusive = map.values().filter(|it| self.users(**it) == 1).count() as u32;
+            let exclusive =
+                map.values().filter(|physical| self.users(**physical) == 1).count() as u32;
             assert_eq!(versions.counts(version), Counts { mapped: map.len() as u32, exclusive });
             let own = self
                 .maps
@@ -204,7 +211,7 @@ fn through_a_checkpoint(state: &PoolState) -> PoolState {
     let body = encoder.take(1 << 20);
     let mut restored = PoolState::new(state.layout);
     let checkpoint = Checkpoint { first_lsn: Lsn(0), body: encoder.body() };
-    let take = |index, entry| restored.restore(index, entry).map_err(|it| it.0);
+    let take = |index, entry| restored.restore(index, entry).map_err(|error| error.0);
     checkpoint.entries(|_| Ok(BufMut::copy_of(body.as_slice())), take).unwrap();
     assert!(restored.splits <= state.splits && restored.snapshots == state.snapshots);
     assert!(restored.splits == state.splits || state.is_sweeping());
@@ -279,7 +286,9 @@ fn changes_during_a_cleanup_give_the_same_state_as_after_it() {
             let restored = through_a_checkpoint(&state);
             model.compare_maps(&restored);
             model.compare(&restored);
-            for (index, replica) in restored.replicas().filter(|(_, it)| it.was_reverted()) {
+            for (index, replica) in
+                restored.replicas().filter(|(_, replica)| replica.was_reverted())
+            {
                 assert_eq!(replica.repeated(), model.repeated(index));
             }
         }

@@ -132,7 +132,7 @@ fn a_full_pool_can_revert_and_undo_it() {
         );
         assert_eq!(
             [0, 2 * MIB].map(|at| node.read(session, at, MIB as u32)),
-            bytes.map(|it| filled(MIB, it))
+            bytes.map(|byte| filled(MIB, byte))
         );
     }
 }

@@ -22,7 +22,8 @@ pub fn read(disk: &mut SimDisk) -> Read {
     let mut pool = OfflinePool::open(disk).unwrap();
     let mut read = Read { metadata_damaged: !pool.summary().damage.is_empty(), ..Read::default() };
     let replica = pool.replicas().remove(0);
-    for image in replica.head.into_iter().chain(replica.snapshots.iter().map(|it| it.1)) {
+    for image in replica.head.into_iter().chain(replica.snapshots.iter().map(|snapshot| snapshot.1))
+    {
         let mut blocks = Vec::new();
         for chunk in pool.read(image) {
             let bytes = chunk.data.as_slice().iter().copied().step_by(BLOCK as usize);

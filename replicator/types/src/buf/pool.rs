@@ -170,25 +170,35 @@ mod tests {
     #[test]
     fn a_full_cache_evicts_the_size_that_is_no_longer_used() {
         let mut cache = Cache::new(8 * MIB);
-        (0..10).for_each(|_| cache.put(Memory::new(256), 0));
+        for _ in 0..10 {
+            cache.put(Memory::new(256), 0);
+        }
         assert_eq!(cache.bytes, 8 * MIB);
-        (0..16).for_each(|_| cache.put(Memory::new(128), 0));
+        for _ in 0..16 {
+            cache.put(Memory::new(128), 0);
+        }
         assert!(cache.take(256).is_none() && cache.take(128).is_some());
     }
 
     #[test]
     fn buffers_in_use_count_against_the_budget() {
         let mut cache = Cache::new(16 * MIB);
-        (0..16).for_each(|_| cache.put(Memory::new(256), cache.bytes + 11 * MIB));
+        for _ in 0..16 {
+            cache.put(Memory::new(256), cache.bytes + 11 * MIB);
+        }
         assert_eq!(cache.bytes, 6 * MIB);
     }
 
     #[test]
     fn only_idle_buffers_are_released() {
         let mut cache = Cache::new(8 * MIB);
-        (0..4).for_each(|_| cache.put(Memory::new(256), 0));
+        for _ in 0..4 {
+            cache.put(Memory::new(256), 0);
+        }
         cache.release_idle();
-        cache.take(256).into_iter().for_each(|memory| cache.put(memory, 0));
+        if let Some(memory) = cache.take(256) {
+            cache.put(memory, 0);
+        }
         cache.release_idle();
         assert_eq!(cache.bytes, MIB);
     }

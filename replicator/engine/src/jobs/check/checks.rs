@@ -332,7 +332,7 @@ fn end(cx: &mut impl Context<Checks>, id: u64, complete: bool) {
     if check.has_requested_lock(core) {
         cx.withdraw(check.bytes().start, LockOwner::Job(check.job()));
     }
-    if let (Cause::Read(seq), true) = (cause, is_last) {
+    if is_last && let Cause::Read(seq) = cause {
         cx.raise(Event::RepairEnded(seq));
     }
 }

@@ -70,7 +70,7 @@ pub(super) fn judge(reports: &[Report]) -> Findings {
         let is_confirmed = is_any_verified || (is_unanimous && expected == Some(digest.crc));
         // A crash may have hidden the very damage that another member still knows about.
         let is_doubted = !is_confirmed && states().any(|(_, state)| state == Block::Lost);
-        if let Some(crc) = expected.filter(|_| !is_confirmed) {
+        if !is_confirmed && let Some(crc) = expected {
             findings.checksums.push(ChecksumRepair { block, crc, targets: unverified });
         } else if is_doubted || !is_unanimous {
             findings.different.push(block);

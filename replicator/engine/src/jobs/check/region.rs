@@ -181,11 +181,13 @@ impl RegionCheck {
             (_, Outcome::Refused(_)) => self.stage == Stage::Repairing,
             _ => false,
         };
-        match (is_valid, self.pending) {
-            (false, _) => Next::Abort,
-            (true, 0) => self.stage_ended(core),
-            (true, _) => Next::Wait,
+        if !is_valid {
+            return Next::Abort;
         }
+        if self.pending > 0 {
+            return Next::Wait;
+        }
+        self.stage_ended(core)
     }
 
     fn stage_ended(&mut self, core: &mut Core) -> Next {

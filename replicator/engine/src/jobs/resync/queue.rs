@@ -65,7 +65,8 @@ impl Queue {
 
     /// Empties the queue, and returns the regions that were not handed out completely.
     pub fn abort(&mut self) -> Vec<u32> {
-        (self.unmarked, self.begun) = (0, 0);
+        self.unmarked = 0;
+        self.begun = 0;
         core::mem::take(&mut self.regions)
     }
 

@@ -280,7 +280,9 @@ impl Run {
                 core.send_to(target, purpose, Request::MarkIntent { offset, len, era: core.era() });
             }
         };
-        queue.mark_ahead().iter().for_each(|run| mark(core, run));
+        for run in queue.mark_ahead().iter() {
+            mark(core, run);
+        }
         if may_begin && let Some(rest) = queue.next() {
             let region = (rest.start / REGION) as u32;
             let deferred = core.reach(target, region);
@@ -341,7 +343,8 @@ impl Run {
         } else {
             *of_source = Some(held);
         }
-        let (Some(of_source), Some(of_target)) = (of_source, of_target) else { return Next::Wait };
+        let Some(of_source) = of_source else { return Next::Wait };
+        let Some(of_target) = of_target else { return Next::Wait };
         self.pass.missing = what_to_copy::snapshot(of_source, of_target);
         let is_on_both = |snapshot: &SnapshotId| {
             contains(of_source, *snapshot) && contains(of_target, *snapshot)

@@ -29,9 +29,9 @@ pub(super) fn plan(sources: &[(usize, Block)], target: Block, is_target_valid: b
         Block::Unverified(digest) => expected.is_none_or(|crc| crc == digest.crc),
         block => block.digest().is_some(),
     });
-    if let Some((source, block)) =
-        readable.min_by_key(|(_, block)| matches!(block, Block::Unverified(_)))
-    {
+    // A verified block outranks unverified ones.
+    let best = readable.min_by_key(|(_, block)| matches!(block, Block::Unverified(_)));
+    if let Some((source, block)) = best {
         return if block.digest() == target.digest() {
             Action::Keep
         } else {

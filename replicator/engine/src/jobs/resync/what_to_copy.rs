@@ -72,7 +72,8 @@ pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> (u64, Vec<(u64,
     while bits != 0 && budget > 0 {
         let first = bits.trailing_zeros();
         let count = (bits >> first).trailing_ones().min(budget);
-        (bits, budget) = (bits & u64::MAX.unbounded_shl(first + count), budget - count);
+        bits &= u64::MAX.unbounded_shl(first + count);
+        budget -= count;
         let start = u64::from(first) * CHUNK;
         end = len.min(start + u64::from(count) * CHUNK);
         extents.push((rest.start + start, end - start));

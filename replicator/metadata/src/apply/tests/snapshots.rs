@@ -335,7 +335,9 @@ fn deleted_volume_keeps_its_replicas_like_a_detached_one() {
     // The deletion of the last snapshot ends a rebuild.
     let scenario = after(rebuilding(), &["unsnap x"]);
     assert_eq!(scenario.volume().attachment, Attachment::Detached);
-    assert!(scenario.volume().replicas.values().all(|it| it.state == ReplicaState::Deleting));
+    assert!(
+        scenario.volume().replicas.values().all(|replica| replica.state == ReplicaState::Deleting)
+    );
 }
 
 #[test]
@@ -362,7 +364,9 @@ fn group_is_committed_and_deleted_as_a_whole() {
             ("ungroup g", "Ok"),
         ],
     );
-    let visible = |it: &Scenario| it.state.snapshots.values().filter(|it| it.is_visible()).count();
+    let visible = |scenario: &Scenario| {
+        scenario.state.snapshots.values().filter(|snapshot| snapshot.is_visible()).count()
+    };
     let mut scenario = after(begun(), &["taken y c #5"]);
     assert_eq!(visible(&scenario), 0);
     scenario.must("group g x y");

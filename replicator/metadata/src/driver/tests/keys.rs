@@ -22,8 +22,9 @@ fn stored(cluster: &Cluster, generation: u8) -> [bool; 3] {
 fn a_key_that_was_replaced_or_deleted_leaves_every_log() {
     let mut cluster = Cluster::new(3, 0);
     assert_eq!(cluster.elect(), 1);
-    let creation =
-        commands().into_iter().take_while(|it| !matches!(it, Command::BeginAttach { .. }));
+    let creation = commands()
+        .into_iter()
+        .take_while(|command| !matches!(command, Command::BeginAttach { .. }));
     for command in creation.chain([Command::SetKey { volume: VOLUME, key: key(1) }]) {
         cluster.must(1, command);
     }

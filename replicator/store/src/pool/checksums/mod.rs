@@ -170,7 +170,10 @@ impl ChecksumTable {
                 let cached = self.pages.get(&number).and_then(|page| page.get(at));
                 let mut word = cached
                     .unwrap_or_else(|| stored.get_or_insert_with(&mut load).words[usize::from(at)]);
-                if let (UNKNOWN, Some(stored), Some(data)) = (word, &stored, data) {
+                if word == UNKNOWN
+                    && let Some(stored) = &stored
+                    && let Some(data) = data
+                {
                     let crc = crc32c(&data[checksums.len() * BLOCK as usize..][..BLOCK as usize]);
                     let listed = known_damage::decode(&stored.words[self.first_spare()..]);
                     word = known_damage::expected(listed, at, crc).unwrap_or(UNKNOWN);
@@ -239,9 +242,9 @@ impl ChecksumTable {
         let mut page = ChecksumPage::decode(self.pool, number, copies);
         let distrusted = self.distrusted.get(number);
         let extents = page.words.chunks_exact_mut(self.layout.extent_blocks()).enumerate();
-        extents
-            .filter(|(nth, _)| distrusted >> nth & 1 == 1)
-            .for_each(|(_, words)| words.fill(UNKNOWN));
+        for (_, words) in extents.filter(|(nth, _)| distrusted >> nth & 1 == 1) {
+            words.fill(UNKNOWN);
+        }
         page
     }
 
@@ -315,7 +318,9 @@ impl ChecksumTable {
         for ((block, at), stored) in
             blocks.iter_mut().zip(offsets).zip(self.words(span, Some(ticket)))
         {
-            if let (Block::Unverified(digest), (UNKNOWN, false)) = (*block, stored) {
+            if let Block::Unverified(digest) = *block
+                && stored == (UNKNOWN, false)
+            {
                 learned.push((at, digest.crc));
                 *block = Block::Verified(digest);
             }
@@ -587,7 +592,9 @@ impl ChecksumTable {
             let (stored, owners) = page.apply_changes(first_spare)?;
             Some((stored.next_version(pool, number, sequence), owners))
         })?;
-        owners.into_iter().for_each(|owner| self.unlist(owner, number));
+        for owner in owners {
+            self.unlist(owner, number);
+        }
         self.distrusted.set(number, 0);
         Some((block, [first, 1 - first].map(|copy| self.layout.page(number, copy))))
     }

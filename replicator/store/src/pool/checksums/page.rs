@@ -177,7 +177,8 @@ impl CachedPage {
     }
 
     pub(super) fn loaded(&mut self, stored: Box<ChecksumPage>) {
-        (self.stored, self.loading) = (Some(stored), false);
+        self.stored = Some(stored);
+        self.loading = false;
     }
 
     pub(super) fn set_pinned(&mut self, pinned: bool) {

@@ -32,7 +32,9 @@ impl Areas {
 
     /// Must be called for every change of the state.
     pub(super) fn note(&mut self, index: ReplicaIndex, change: &Change) {
-        self.records.iter_mut().for_each(|records| record::encode(index, change, records));
+        for records in &mut self.records {
+            record::encode(index, change, records);
+        }
     }
 
     /// Starts a checkpoint of `state` in the inactive `area`, whose log will start at `first_lsn`.

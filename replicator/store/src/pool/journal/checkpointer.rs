@@ -55,7 +55,7 @@ pub(super) struct Checkpointer {
     stage: Stage,
     /// The layout to change to after the checkpoint in progress.
     growth: Option<Layout>,
-    /// Likewise.
+    /// The shutdown to record after the checkpoint in progress.
     shutdown: Option<Shutdown>,
     /// The administrative operations that wait for the flag of a feature.
     enabling: Vec<(u64, PoolFeature)>,

@@ -45,7 +45,8 @@ impl Dependencies {
     /// By `record`, the head became the only user of an extent, and may overwrite it in place. If a
     /// crash lost the record, the former users would have the extent again, with the wrong data.
     pub(super) fn inherit(&mut self, record: RecordSeq) {
-        (self.gate, self.inherited) = (record, true);
+        self.gate = record;
+        self.inherited = true;
     }
 
     /// Whether the head has [inherited](Self::inherit) an extent since the last call.

@@ -84,7 +84,11 @@ mod tests {
                     set.remove(physical);
                     tree.remove(&physical);
                 }
-                _ => tree.pop_first().into_iter().for_each(|first| set.remove(first)),
+                _ => {
+                    if let Some(first) = tree.pop_first() {
+                        set.remove(first);
+                    }
+                }
             }
             assert_eq!((set.len() as usize, set.first()), (tree.len(), tree.first().copied()));
             let from = PhysicalExtent(n % 200);

@@ -110,8 +110,10 @@ impl Space {
         // The request may have been woken for another reason, in which case it is still in the
         // queue.
         let position = self.queue.iter().position(|(other, _)| queued && *other == op);
-        if !self.reserve.admits(state, replica, (extents.total(), self.alloc.free()), now) {
-            position.map(|position| self.queue.remove(position));
+        if !self.reserve.admits(state, replica, extents.total(), self.alloc.free(), now) {
+            if let Some(position) = position {
+                self.queue.remove(position);
+            }
             if is_freeing {
                 self.postponed.push(op);
                 return Grant::Queued;
@@ -122,7 +124,9 @@ impl Space {
             return Grant::Refused;
         }
         if self.has(extents) && (queued || self.queue.is_empty()) {
-            position.map(|position| self.queue.remove(position));
+            if let Some(position) = position {
+                self.queue.remove(position);
+            }
             return Grant::Now;
         }
         // Raise the target only once for requests that wait together.

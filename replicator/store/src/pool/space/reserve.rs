@@ -53,7 +53,8 @@ impl Reserve {
         &mut self,
         state: &PoolState,
         index: ReplicaIndex,
-        (requested, free): (u32, u32),
+        requested: u32,
+        free: u32,
         now: Instant,
     ) -> bool {
         let Some(left) = free.checked_sub(requested) else { return false };

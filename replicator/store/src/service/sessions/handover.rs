@@ -27,7 +27,9 @@ impl Handovers {
     /// Returns whether the replica may be written. If not, `write` is woken later.
     pub(super) fn poll(&mut self, index: ReplicaIndex, write: Key) -> bool {
         let waits = self.reads.contains_key(&index);
-        self.writes.extend(waits.then_some((index, write)));
+        if waits {
+            self.writes.push((index, write));
+        }
         !waits
     }
 

@@ -180,7 +180,7 @@ impl Lab {
                     wall_clock::create(&layout, node)?;
                 }
                 let pools = if plan.machines.contains(&node) {
-                    net::hand_over(&layout, node)?;
+                    net::release_address(&layout, node)?;
                     vec![machine::create(&layout, node, plan.pool_bytes)?]
                 } else {
                     let create = |number| {

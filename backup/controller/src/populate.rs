@@ -211,7 +211,7 @@ impl Restore<'_> {
                 }
             }
         }
-        temporary::hand_over(api, &bound, name(claim), claim["metadata"]["uid"].as_str()).await
+        temporary::rebind(api, &bound, name(claim), claim["metadata"]["uid"].as_str()).await
     }
 
     fn shown(&self) -> &str {

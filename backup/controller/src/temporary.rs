@@ -159,7 +159,7 @@ pub async fn fill(
 
 /// Takes a PersistentVolume from its claim, and gives it to the claim with the `name` of the same
 /// namespace. Without a `uid`, it waits for that claim to appear, and is never reclaimed meanwhile.
-pub async fn hand_over(api: &Api, volume: &Value, name: &str, uid: Option<&str>) -> Result<()> {
+pub async fn rebind(api: &Api, volume: &Value, name: &str, uid: Option<&str>) -> Result<()> {
     let reference = json!({ "name": name, "uid": uid, "resourceVersion": null });
     api.patch(VOLUMES, volume, json!({ "spec": { "claimRef": reference } })).await
 }

@@ -8,4 +8,4 @@ mod topology;
 
 pub use conditions::{Filter, Link, Switch, describe, set_filter, set_link, set_switch};
 pub use cut::{Cut, cut, heal, is_cut};
-pub use topology::{create_hub, create_node, hand_over, remove, remove_node};
+pub use topology::{create_hub, create_node, release_address, remove, remove_node};

@@ -54,7 +54,7 @@ pub fn create_node(layout: &Layout, node: u64) -> Result<()> {
 ///
 /// # Errors
 /// If `ip` fails.
-pub fn hand_over(layout: &Layout, node: u64) -> Result<()> {
+pub fn release_address(layout: &Layout, node: u64) -> Result<()> {
     ip_in(&layout.namespace(node), &["addr", "flush", "dev", "eth0"])
 }
 

@@ -155,7 +155,7 @@ async fn take(step: Step, node: &Arc<Node>) -> Ended {
                 Ended::Again
             }
             Err(ChangeError::IsLeader(_)) => {
-                super::leader_transfer::hand_over_leadership(node).await;
+                super::leader_transfer::transfer_leadership(node).await;
                 Ended::Again
             }
             // Another change is in progress.

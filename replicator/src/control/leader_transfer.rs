@@ -9,7 +9,7 @@ use metadata::NodeStatus;
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// If this node is the leader, transfers leadership to another voter that is up.
-pub(super) async fn hand_over_leadership(node: &Node) {
+pub(super) async fn transfer_leadership(node: &Node) {
     let mut status = node.meta.watch_status();
     if !node.proposer.leads() {
         return;

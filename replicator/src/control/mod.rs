@@ -367,9 +367,9 @@ pub async fn run(parts: Parts, stop: watch::Receiver<bool>) -> Result<(), RunErr
             let graceful = tokio::time::timeout(DRAIN_TIMEOUT, &mut serving);
             let closing = async {
                 node.filesystems.quiesce().await;
-                let hand_over = leader_transfer::hand_over_leadership(&node);
+                let transfer = leader_transfer::transfer_leadership(&node);
                 let (graceful, ..) =
-                    tokio::join!(graceful, hand_over, attach::detach_unpreserved(&node), pool_shutdown::prepare(&node));
+                    tokio::join!(graceful, transfer, attach::detach_unpreserved(&node), pool_shutdown::prepare(&node));
                 // Last, because from here on I/O waits for the next daemon.
                 heartbeat::announce_restart(&node).await;
                 attach::suspend_all(&node).await;

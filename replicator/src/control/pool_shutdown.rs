@@ -14,7 +14,7 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Writes most of the checksums.
 pub(super) async fn prepare(node: &Node) {
-    on_all_pools(node, &Admin::WriteBack, PREPARE_TIMEOUT).await;
+    on_all_pools(node, &Admin::WriteChecksums, PREPARE_TIMEOUT).await;
 }
 
 /// Ends the sessions of all replicas, and writes the remaining checksums.

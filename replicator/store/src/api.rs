@@ -104,7 +104,7 @@ pub enum Admin {
         preallocated: bool,
     },
     /// Writes all checksums to the disk, so that a [`Self::Shutdown`] has little left to do.
-    WriteBack,
+    WriteChecksums,
     /// Ends all sessions permanently, and makes all data and checksums durable. When the pool is next
     /// opened, no checksum is distrusted.
     Shutdown,

@@ -201,7 +201,7 @@ pub enum Request {
         /// The region index to start at.
         first: u32,
     },
-    /// Is answered when so few checksums are left to write back that a snapshot would be quick. Until then,
+    /// Is answered when so few checksums are left to write out that a snapshot would be quick. Until then,
     /// and until the snapshot or for at least 5 s, the replica slows down scattered writes.
     PrepareSnapshot,
     /// The last request of a session. The engine has stopped and releases its lease (R3).

@@ -96,7 +96,7 @@ impl World {
         if !member {
             return self.submit_command(Command::RemoveNode { node });
         }
-        self.hand_over_leadership(n);
+        self.transfer_leadership(n);
         self.change_members(Change::Remove(node));
     }
 

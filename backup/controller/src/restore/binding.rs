@@ -10,7 +10,7 @@
 
 use super::{hold, manifests};
 use crate::api::{Api, Error, Result, VOLUMES, name, namespace, within};
-use crate::temporary::{claims_in, hand_over, volume_of};
+use crate::temporary::{claims_in, rebind, volume_of};
 use health::kubernetes::{claims, full_name, text};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -74,7 +74,7 @@ impl Binding<'_> {
         let gone = || Error::Failed(format!("the restored PersistentVolume {volume} was deleted"));
         let restored = api.get(VOLUMES, volume).await?.ok_or_else(gone)?;
         if restored["spec"]["claimRef"]["name"] == self.temporary {
-            hand_over(api, &restored, name(claim), None).await?;
+            rebind(api, &restored, name(claim), None).await?;
         }
         if let Some(temporary) = api.get(&path, &self.temporary).await? {
             api.delete(&path, &temporary).await?;
@@ -118,7 +118,7 @@ impl Binding<'_> {
             }
             // If a quota refuses this claim, the old one is still usable.
             api.create(&path, kept_claim).await?;
-            hand_over(api, &volume, name(kept_claim), None).await?;
+            rebind(api, &volume, name(kept_claim), None).await?;
         }
         hold::release(api, old).await?;
         api.delete(&path, old).await.map(|()| None)

@@ -18,9 +18,9 @@ use types::plant::{Bug, planted};
 use types::{ERA, Era, Instant};
 use wire::Request;
 
-/// The timeout for requests that a replica answers only after writing back the checksums of all
+/// The timeout for requests that a replica answers only after writing out the checksums of all
 /// recent writes.
-pub const WRITE_BACK_TIMEOUT: Duration = Duration::from_secs(60);
+pub const WRITE_OUT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The next request that closing an era needs, and its recipients.
 pub(super) type Next = Option<(Purpose, Request, Mask)>;

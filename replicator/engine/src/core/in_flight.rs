@@ -189,7 +189,7 @@ impl InFlightRequest {
         self.extra = extra;
     }
 
-    pub(super) fn hand_over(&mut self, requester: Requester) {
+    pub(super) fn set_requester(&mut self, requester: Requester) {
         if let Purpose::Foreground(io) = &mut self.purpose {
             io.requester = requester;
         }

@@ -31,7 +31,7 @@ mod unverified;
 mod write_back;
 
 pub use bus::{Bus, Context};
-pub use era::WRITE_BACK_TIMEOUT;
+pub use era::WRITE_OUT_TIMEOUT;
 pub use event::{Answer, Event, Outcome, is_unreadable};
 pub use in_flight::InFlightRequest;
 pub use links::{Admission, BAD_SECTOR_TIMEOUT};

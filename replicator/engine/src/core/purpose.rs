@@ -127,7 +127,7 @@ pub enum Purpose {
     Snapshot {
         ticket: u64,
     },
-    /// Lets the members' checksum write-back catch up before that attempt.
+    /// Lets the members' checksum write-out catch up before that attempt.
     PrepareSnapshot {
         ticket: u64,
     },

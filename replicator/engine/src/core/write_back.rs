@@ -87,7 +87,7 @@ impl Core {
         let Some(req) = self.in_flight.get_mut(seq).filter(eligible) else { return false };
         let Request::Write { offset, data, .. } = req.request() else { return false };
         let bytes = *offset..offset + data.len() as u64;
-        req.hand_over(Requester::WriteBack(position));
+        req.set_requester(Requester::WriteBack(position));
         self.unreplicated.insert(position, seq);
         self.emit(Output::Unreplicated { slot: slot_of(position), bytes });
         true

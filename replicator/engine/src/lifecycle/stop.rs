@@ -2,7 +2,7 @@
 //! sessions. The next attach can then keep all members without comparing them.
 
 use crate::api::Output;
-use crate::core::{Answer, Context, Event, Mask, Phase, Purpose, StopStep, WRITE_BACK_TIMEOUT};
+use crate::core::{Answer, Context, Event, Mask, Phase, Purpose, StopStep, WRITE_OUT_TIMEOUT};
 use core::time::Duration;
 use types::Instant;
 use types::plant::{Bug, planted};
@@ -58,7 +58,7 @@ pub fn advance(cx: &mut impl Context<Stop>) {
         }
         StopStep::ClosingEra | StopStep::Closing => false,
     };
-    let timeout = if worth_waiting { WRITE_BACK_TIMEOUT } else { STOP_TIMEOUT };
+    let timeout = if worth_waiting { WRITE_OUT_TIMEOUT } else { STOP_TIMEOUT };
     if core.waited(own.since) > timeout {
         return cx.shut_down(false);
     }

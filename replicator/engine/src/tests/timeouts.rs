@@ -7,7 +7,7 @@ use crate::Input;
 use types::{BLOCK, Era, HASH_BLOCK, IoError, REGION};
 use wire::Request;
 
-/// Closing an era waits for checksum write-back, which takes long after a rebuild.
+/// Closing an era waits for checksum write-out, which takes long after a rebuild.
 #[test]
 fn replica_that_is_slow_to_close_an_era_stays_in_the_isr() {
     let (mut world, slot) = World::active(2);

@@ -154,7 +154,7 @@ pub(in crate::control) async fn suspend_all(node: &Arc<Node>) {
             && !device.is_kept(node.host()).await
         {
             sleep(POLL_INTERVAL).await;
-            device.hand_over(node.host()).await;
+            device.preserve(node.host()).await;
         }
         tracing::info!(node = %node.config.node, %volume, clean, "device left for the next daemon");
         node.attachments.inner().remove(&volume);

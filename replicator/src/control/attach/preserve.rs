@@ -19,7 +19,7 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
     // One task per volume, so that a volume that is busy for hours (populating) does not block the
     // others.
     let waiting: Arc<Mutex<BTreeSet<VolumeId>>> = Arc::default();
-    let hand_over = |volume| {
+    let preserve = |volume| {
         let node = Arc::clone(&node);
         let waiting = Arc::clone(&waiting);
         async move {
@@ -31,7 +31,7 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
                 _ => None,
             };
             if let Some(device) = device {
-                device.hand_over(node.host()).await;
+                device.preserve(node.host()).await;
             }
         }
     };
@@ -43,7 +43,7 @@ pub(in crate::control) async fn guard(node: Arc<Node>) {
         for volume in node.attachments.volumes() {
             let is_new = waiting.lock().unwrap_or_else(PoisonError::into_inner).insert(volume);
             if is_new {
-                tasks.spawn(hand_over(volume));
+                tasks.spawn(preserve(volume));
             }
         }
     }

@@ -190,7 +190,7 @@ impl Device {
                 self.ublk.insert(ublk).start(host, volume).await?;
             }
         }
-        self.hand_over(host).await;
+        self.preserve(host).await;
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl Device {
         if let Some(fuse) = self.fuse.clone() {
             self.resume_fuse_loop(host, path, fuse).await?;
         }
-        self.hand_over(host).await;
+        self.preserve(host).await;
         Ok(())
     }
 
@@ -326,7 +326,7 @@ impl Device {
     /// Preserves the device for the next daemon, in the fd store or with a note on disk. If that
     /// fails, the device still works, but is removed when this process exits or the next one
     /// starts.
-    pub(in crate::control) async fn hand_over(&self, host: Host<'_>) {
+    pub(in crate::control) async fn preserve(&self, host: Host<'_>) {
         let fd_store = Arc::clone(host.fd_store);
         let kept = async {
             if let Some(nbd) = &self.nbd {
@@ -361,7 +361,7 @@ impl Device {
     }
 
     /// Updates the note of a preserved device. A failure is only logged: its worst consequence is
-    /// that the next daemon removes the device, if it starts before [`Self::hand_over`].
+    /// that the next daemon removes the device, if it starts before [`Self::preserve`].
     pub(in crate::control) async fn note(&self, host: Host<'_>, device: PathBuf) {
         let fd_store = Arc::clone(host.fd_store);
         let volume = self.volume;

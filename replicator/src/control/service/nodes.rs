@@ -178,7 +178,7 @@ impl ControlService {
             if id == self.0.config.node {
                 // A leader cannot remove itself. Hand over, and redirect the caller to the new
                 // leader.
-                leader_transfer::hand_over_leadership(&self.0).await;
+                leader_transfer::transfer_leadership(&self.0).await;
                 self.leader_state().await?;
             }
             change(&self.0, Change::Remove(id)).await?;

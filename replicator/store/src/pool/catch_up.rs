@@ -1,8 +1,8 @@
-//! Slows down the writes of a replica until its checksum write-back has caught up, so that a snapshot
+//! Slows down the writes of a replica until its checksum write-out has caught up, so that a snapshot
 //! finds little left to write (docs/decisions/0100-bounded-steps.md).
 //!
 //! A random write to a large volume takes one disk operation, and modifies a checksum page that takes
-//! three. A writer that keeps the disk busy therefore outruns the write-back. While a replica catches up,
+//! three. A writer that keeps the disk busy therefore outruns the write-out. While a replica catches up,
 //! each page that it modifies has to be paid for with several that were written.
 
 use std::collections::{BTreeMap, VecDeque};

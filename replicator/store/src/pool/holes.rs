@@ -11,7 +11,7 @@ use super::io::{FamilyExtent, HeadBlock, Io, Purpose};
 use super::journal::{RecordSeq, Waiter};
 use super::reads;
 use super::redirected::Stage;
-use super::writeback::Job;
+use super::write_out::Job;
 use crate::api::Output;
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{PhysicalExtent, ReplicaIndex};
@@ -219,7 +219,7 @@ impl Pool {
 
     /// Wakes [`Waiter::Merges`] when the completed fills and their checksums are durable.
     pub(crate) fn sync_merges(&mut self) {
-        self.writeback.enqueue(Job::Merges);
+        self.write_out.enqueue(Job::Merges);
     }
 
     /// Completes a merge. All blocks of the redirect extent must be durable.

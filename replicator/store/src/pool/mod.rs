@@ -1,7 +1,7 @@
 //! Writes records and data to the disk in an order that is safe against a crash at any moment.
 //!
 //! [`Pool`] coordinates its parts, each with its own state: the [`journal`] (state, log,
-//! checkpoints), [`space`] (allocation), [`checksums`] (the checksum table), [`writeback`] (writing
+//! checkpoints), [`space`] (allocation), [`checksums`] (the checksum table), [`write_out`] (writing
 //! that table to disk), [`redirected`] (redirected blocks in flight), [`reads`], [`growth`] and
 //! [`sync`]. Each method updates all affected parts together, so that, for example, data is never
 //! written without updating its checksums and an extent is never reused during a read.
@@ -27,7 +27,7 @@ mod redirected;
 mod space;
 mod sync;
 mod unverified;
-mod writeback;
+mod write_out;
 
 use std::ops::Range;
 
@@ -50,7 +50,7 @@ use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
-use self::writeback::{Job, Writeback};
+use self::write_out::{Job, WriteOut};
 use crate::api::{IoId, IoResult, Output, PoolFeature, PoolStats};
 use crate::format::checksum_page::known;
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
@@ -76,7 +76,7 @@ pub(crate) struct Pool {
     space: Space,
     checksums: ChecksumTable,
     unverified: Unverified,
-    writeback: Writeback,
+    write_out: WriteOut,
     syncs: Syncs,
     redirected: RedirectedBlocks,
     catalog: CatalogWriter,
@@ -121,7 +121,7 @@ impl Pool {
             reads: Reads::default(),
             checksums,
             unverified,
-            writeback: Writeback::default(),
+            write_out: WriteOut::default(),
             syncs,
             catalog,
             ios: InFlight::default(),
@@ -203,11 +203,11 @@ impl Pool {
             }
             Change::Delete => {
                 self.checksums.remove_replica(index);
-                self.writeback.end_catch_up(index);
+                self.write_out.end_catch_up(index);
                 self.syncs.remove_replica(index);
                 self.unverified.remove_replica(index);
             }
-            Change::Snapshot { .. } => self.writeback.end_catch_up(index),
+            Change::Snapshot { .. } => self.write_out.end_catch_up(index),
             Change::SnapshotsOnly => self.unverified.remove_replica(index),
             _ => {}
         }
@@ -325,17 +325,17 @@ impl Pool {
     }
 
     /// Wakes `op` when the data and the checksums of its replica are durable.
-    pub(crate) fn after_writeback(&mut self, op: Key) {
-        self.writeback.enqueue(Job::Barrier(op));
+    pub(crate) fn after_write_out(&mut self, op: Key) {
+        self.write_out.enqueue(Job::Barrier(op));
     }
 
     /// Wakes `waiter` when the finished writes of all replicas and all checksums are durable.
-    pub(crate) fn write_back_all(&mut self, waiter: Waiter) {
-        self.writeback.enqueue(Job::All(waiter));
+    pub(crate) fn write_out_all(&mut self, waiter: Waiter) {
+        self.write_out.enqueue(Job::All(waiter));
     }
 
     /// Records in the superblocks that no stored checksum is outdated. No data may be written after the
-    /// preceding [`Self::write_back_all`] began.
+    /// preceding [`Self::write_out_all`] began.
     pub(crate) fn shut_down(&mut self) {
         let clean = self.unverified.is_empty();
         self.journal.shut_down(if clean { Shutdown::Clean } else { Shutdown::CleanWithUnverified });
@@ -528,7 +528,7 @@ impl Pool {
                 self.confirm();
             }
             Io::Catalog { copy } => self.catalog.written(copy, &mut self.ios, out),
-            Io::PageWrite { page } => self.writeback.page_written(page, &mut self.checksums),
+            Io::PageWrite { page } => self.write_out.page_written(page, &mut self.checksums),
             _ => self.journal.written(io, &mut self.ios, out),
         }
         Completion::Progress
@@ -549,15 +549,15 @@ impl Pool {
         while let Some(wake) = self.syncs.next_woken() {
             match wake {
                 SyncWake::Op(op) => return Some(Waiter::Op(op)),
-                SyncWake::Writeback => {
-                    if let Some(waiter) = self.writeback.synced() {
+                SyncWake::WriteOut => {
+                    if let Some(waiter) = self.write_out.synced() {
                         return Some(waiter);
                     }
                 }
                 SyncWake::Checkpoint => out.push(self.journal.checkpoint_synced(&mut self.ios)),
             }
         }
-        if let Some(op) = self.redirected.next_woken().or_else(|| self.writeback.next_woken()) {
+        if let Some(op) = self.redirected.next_woken().or_else(|| self.write_out.next_woken()) {
             return Some(Waiter::Op(op));
         }
         loop {
@@ -600,7 +600,7 @@ impl Pool {
         self.space.reclaim(self.now, out);
         self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
         self.checksums.evict();
-        self.writeback.update_catch_ups(&self.checksums, self.now);
+        self.write_out.update_catch_ups(&self.checksums, self.now);
     }
 
     /// See [`Space::next_served`].
@@ -618,14 +618,14 @@ impl Pool {
         self.space.zero_ahead(self.now, &mut self.ios, out);
     }
 
-    /// See [`Writeback::pump`].
+    /// See [`WriteOut::pump`].
     #[inline]
-    pub(crate) fn writeback(
+    pub(crate) fn write_out(
         &mut self,
         owner: impl Fn(Key) -> Option<ReplicaIndex>,
         out: &mut Vec<Output>,
     ) -> Option<Key> {
-        self.writeback.pump(owner, &mut self.checksums, &mut self.syncs, &mut self.ios, out)
+        self.write_out.pump(owner, &mut self.checksums, &mut self.syncs, &mut self.ios, out)
     }
 
     /// Writes the pending records as one group, and starts a sync if one is needed.

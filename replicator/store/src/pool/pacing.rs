@@ -1,29 +1,29 @@
-//! Makes writes wait for the checksum write-back: for its memory, or while it [catches up](super::catch_up).
+//! Makes writes wait for the checksum write-out: for its memory, or while it [catches up](super::catch_up).
 
 use super::Pool;
 use crate::format::layout::{LogicalExtent, ReplicaIndex};
 use crate::slab::Key;
 
 impl Pool {
-    /// Returns whether the write-back can take the checksums of a write to the byte ranges `parts`. If
+    /// Returns whether the write-out can take the checksums of a write to the byte ranges `parts`. If
     /// not, wakes `op` later.
-    pub(crate) fn poll_writeback(
+    pub(crate) fn poll_write_out(
         &mut self,
         index: ReplicaIndex,
         parts: &[(u64, u64)],
         op: Key,
     ) -> bool {
-        if !self.writeback.poll_memory(&self.checksums, op) {
+        if !self.write_out.poll_memory(&self.checksums, op) {
             return false;
         }
-        if !self.writeback.is_catching_up(index) {
+        if !self.write_out.is_catching_up(index) {
             return true;
         }
         let pages = self.newly_modified_pages(index, parts);
-        self.writeback.poll_catch_up(&self.checksums, index, op, pages)
+        self.write_out.poll_catch_up(&self.checksums, index, op, pages)
     }
 
-    /// An upper bound of the checksum pages that a write to `parts` adds to the replica's write-back.
+    /// An upper bound of the checksum pages that a write to `parts` adds to the replica's write-out.
     fn newly_modified_pages(&self, index: ReplicaIndex, parts: &[(u64, u64)]) -> usize {
         let layout = self.state().layout();
         let versions = self.state().versions(index);
@@ -39,12 +39,12 @@ impl Pool {
 
     /// Starts [`wire::Request::PrepareSnapshot`]. [`Self::next_caught_up`] returns `op` when it is done.
     pub(crate) fn begin_catch_up(&mut self, index: ReplicaIndex, op: Key) {
-        self.writeback.begin_catch_up(index, op, self.now);
+        self.write_out.begin_catch_up(index, op, self.now);
     }
 
     /// The next request that has waited for a catch-up and can continue.
     #[inline]
     pub(crate) fn next_caught_up(&mut self) -> Option<Key> {
-        self.writeback.next_caught_up()
+        self.write_out.next_caught_up()
     }
 }

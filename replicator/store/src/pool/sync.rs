@@ -16,7 +16,7 @@ use crate::slab::Key;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum SyncWake {
     Op(Key),
-    Writeback,
+    WriteOut,
     Checkpoint,
 }
 

@@ -62,7 +62,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
     let find = |replica| pool.journal().find(replica);
     match *admin {
         Admin::SetCatalog { .. } | Admin::AppendCatalog { .. } | Admin::Grow { .. } => Ok(None),
-        Admin::WriteBack | Admin::Shutdown | Admin::EnableFeature(_) => Ok(None),
+        Admin::WriteChecksums | Admin::Shutdown | Admin::EnableFeature(_) => Ok(None),
         Admin::CreateReplica { volume, replica, incarnation, size } => {
             create(pool, volume, replica, incarnation, size, None)
         }

@@ -2,14 +2,14 @@
 //! taking a snapshot (R26), and closing a session cleanly (R9, R20).
 //!
 //! ```text
-//! checksum write-back (not for a clean close) ──▶ sync ──▶ durable record ──▶ reply
+//! checksum write-out (not for a clean close) ──▶ sync ──▶ durable record ──▶ reply
 //! ```
 //!
 //! The record must come last. An era's record makes recovery trust the checksum pages, and tells a
 //! resync that all writes up to that era are on this disk. Likewise, a snapshot's data and
 //! checksums must be durable before the request is answered.
 //!
-//! A seal does not wait for checksum write-back (R3), which touches no volume data and can take
+//! A seal does not wait for checksum write-out (R3), which touches no volume data and can take
 //! minutes.
 
 use types::plant::{Bug, planted};
@@ -42,7 +42,7 @@ pub(super) fn close_era(
 }
 
 /// Moves unverified regions on to the next era, so that another restart lists them again. After the last
-/// ones, starts the write-back.
+/// ones, starts the write-out.
 fn carry_over_unverified(pool: &mut Pool, sessions: &mut Sessions, key: Key) {
     let Some(op) = sessions.op_mut(key) else { return };
     let index = op.replica();
@@ -57,7 +57,7 @@ fn carry_over_unverified(pool: &mut Pool, sessions: &mut Sessions, key: Key) {
         pool.record_intent(index, run[0]..run[0] + run.len() as u32, next_era);
     }
     if unverified.is_none() {
-        return pool.after_writeback(key);
+        return pool.after_write_out(key);
     }
     // Waiting for the records keeps their number bounded. The sync ends this step even if there are none.
     pool.request_durable(pool.journal().last());
@@ -79,7 +79,7 @@ pub(super) fn snapshot(
         return Err(invalid("a snapshot while writes are in flight"));
     }
     let mutations = sessions.mutations(index);
-    pool.after_writeback(sessions.begin(caller, OpKind::Snapshot { snapshot, size, mutations }));
+    pool.after_write_out(sessions.begin(caller, OpKind::Snapshot { snapshot, size, mutations }));
     Ok(())
 }
 
@@ -134,7 +134,7 @@ fn change(pool: &Pool, sessions: &Sessions, op: &Op) -> Result<Option<Change>, W
             Ok((stamp > replica.attrs().last_closed).then_some(Change::CloseEra { stamp }))
         }
         OpKind::Snapshot { snapshot, size, mutations } => {
-            // Even a completed write invalidates the snapshot: its checksums were not written back,
+            // Even a completed write invalidates the snapshot: its checksums were not written out,
             // and recovery would trust the stale ones.
             if sessions.mutations(op.replica()) != mutations && !planted(Bug::SnapshotWithoutHold) {
                 return Err(invalid("a write arrived while a snapshot was being taken"));

@@ -2,7 +2,7 @@
 //! (docs/decisions/0040-redirect-on-write.md).
 //!
 //! ```text
-//! sleep ──▶ read the bases ──▶ fill the holes ──▶ checksum write-back and sync ──▶ log `Merged`
+//! sleep ──▶ read the bases ──▶ fill the holes ──▶ checksum write-out and sync ──▶ log `Merged`
 //! ```
 //!
 //! Holes are never read, so a merge has no visible effect before its record, and the record does
@@ -18,7 +18,7 @@
 //! A *copy-back* is a merge in the other direction (docs/decisions/0102-thin-extents-are-copied-back.md):
 //!
 //! ```text
-//! wait ──▶ read the extent's blocks ──▶ write them to the base ──▶ write-back and sync ──▶ log `CopiedBack`
+//! wait ──▶ read the extent's blocks ──▶ write them to the base ──▶ write-out and sync ──▶ log `CopiedBack`
 //! ```
 //!
 //! It overwrites only blocks that the redirect extent hides, so it can be aborted at any point too. It first

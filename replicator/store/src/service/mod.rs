@@ -92,8 +92,8 @@ impl Service {
             Input::Admin { op, admin: Admin::Probe } if pool.failed().is_none() => {
                 out.push(pool.probe(op))
             }
-            Input::Admin { op, admin: Admin::WriteBack } if pool.failed().is_none() => {
-                pool.write_back_all(Waiter::Admin(op))
+            Input::Admin { op, admin: Admin::WriteChecksums } if pool.failed().is_none() => {
+                pool.write_out_all(Waiter::Admin(op))
             }
             Input::Admin { op, admin: Admin::Shutdown } if pool.failed().is_none() => {
                 self.shutdown.begin(sessions, op, out)
@@ -350,7 +350,7 @@ impl Service {
             self.serve_claims(pool, out);
         }
         self.shutdown.pump(pool, &self.sessions, out);
-        while let Some(key) = pool.writeback(|key| self.sessions.op(key).map(Op::replica), out) {
+        while let Some(key) = pool.write_out(|key| self.sessions.op(key).map(Op::replica), out) {
             self.advance(pool, key, out);
         }
         self.flushes.release(pool, &mut self.sessions, out);

@@ -2,7 +2,7 @@
 //! (docs/decisions/0092-unverified-blocks.md).
 //!
 //! ```text
-//! close all sessions ──▶ their I/O ends ──▶ checksum write-back and sync ──▶ superblocks ──▶ answer
+//! close all sessions ──▶ their I/O ends ──▶ checksum write-out and sync ──▶ superblocks ──▶ answer
 //! ```
 
 use super::sessions::Sessions;
@@ -43,7 +43,7 @@ impl ShutdownProgress {
         match self.stage {
             Stage::Draining if !sessions.has_io() => {
                 self.stage = Stage::Writing;
-                pool.write_back_all(Waiter::Shutdown);
+                pool.write_out_all(Waiter::Shutdown);
             }
             Stage::Writing if pool.journal().is_shut_down() => {
                 out.extend(self.ops.drain(..).map(|op| Output::AdminDone { op, result: Ok(()) }));

@@ -135,8 +135,8 @@ pub(super) fn prepare_extents(
     parts: &[(u64, u64)],
     out: &mut Vec<Output>,
 ) -> bool {
-    if !pool.poll_writeback(index, parts, key)
-        || !sessions.poll_handover(pool, index, key)
+    if !pool.poll_write_out(index, parts, key)
+        || !sessions.poll_ownership(pool, index, key)
         || !sessions.poll_repairs(index, parts, key)
     {
         return false;

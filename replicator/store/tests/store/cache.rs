@@ -53,7 +53,7 @@ fn a_cold_read_fetches_its_page_beside_the_data_and_waits_for_it() {
     node.complete(0);
     assert_eq!(node.take(session, first), Some(refused));
     assert!(matches!(node.take(session, second), Some(Reply::Data { .. })));
-    // The page is written back, because it now lists the damage.
+    // The page is written out, because it now lists the damage.
     node.complete_all();
     node.send(session, read(2 * BLOCK));
     assert_eq!(node.in_flight.len(), 1, "the page is still in the cache");
@@ -86,7 +86,7 @@ fn bad_copy<const COPY: u64>(op: &DiskOp) -> Option<i32> {
 }
 
 #[test]
-fn writes_wait_when_their_checksums_cannot_be_written_back() {
+fn writes_wait_when_their_checksums_cannot_be_written_out() {
     let (mut node, session) = cold(true);
     let mut rng = Rng::new(1);
     let offsets: Vec<u64> = (0..2000).map(|_| rng.below(SIZE / BLOCK) * BLOCK).collect();

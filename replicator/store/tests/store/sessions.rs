@@ -132,7 +132,7 @@ fn a_seal_closes_older_sessions_and_waits_for_their_io_and_lease() {
     assert_eq!(node.take(old, seq), None);
 }
 
-/// A freshly copied terabyte has 280,000 checksum pages to write back.
+/// A freshly copied terabyte has 280,000 checksum pages to write out.
 #[test]
 fn a_seal_does_not_wait_for_the_checksums_of_an_era() {
     let mut node = node();

@@ -269,14 +269,14 @@ fn a_merge_does_not_hide_what_is_damaged() {
     assert_eq!(node.write(session, 0, filled(4096, 2), 1), Reply::Done);
     let damaged = Reply::Failed(WireError::Checksum { offset: 8192 });
     assert_eq!(node.ask(session, Request::Read { offset: 8192, len: 4096 }), damaged);
-    // The redirect extent's own checksums were not written back, so the restart drops them.
+    // The redirect extent's own checksums were not written out, so the restart drops them.
     let mut node = node.restart(1);
     let (session, _) = node.attach(1, 2, Role::Engine);
     assert_eq!(node.store.stats().redirect_extents, 0);
     assert_eq!(node.ask(session, Request::Read { offset: 8192, len: 4096 }), damaged);
     let of_snapshot = Request::ReadSnapshot { snapshot: id(1), offset: 8192, len: 4096 };
     assert_eq!(node.ask(session, of_snapshot.clone()), damaged);
-    // The same holds after a power failure, because a snapshot's checksums are written back with
+    // The same holds after a power failure, because a snapshot's checksums are written out with
     // it.
     let mut node = node.crash(&mut kit::Rng::new(3), 2);
     let reader = node.session(Node::hello(1, 0, Role::Reader)).unwrap();
@@ -351,7 +351,7 @@ fn a_bad_sector_that_a_snapshot_uses_costs_its_own_blocks_only() {
 /// Regression test: a request that needed no disk operation left later ones waiting until the next
 /// input.
 #[test]
-fn empty_checksum_writeback_does_not_stall_later_requests() {
+fn empty_checksum_write_out_does_not_stall_later_requests() {
     let (mut node, session) = node();
     node.write(session, 0, filled(EXTENT, 1), 1);
     let request = Request::Snapshot { snapshot: id(1), size: SIZE };

@@ -183,7 +183,7 @@ impl World {
                     leading.heartbeats.lags(*node, now);
                 }
                 if matches!(result, Err(ChangeError::IsLeader(_))) {
-                    self.hand_over_leadership(n);
+                    self.transfer_leadership(n);
                 }
                 let ended = if result.is_ok() { Ended::Done } else { Ended::Again };
                 self.end_step(n, Key::Membership, ended);

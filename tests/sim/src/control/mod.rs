@@ -116,7 +116,7 @@ impl World {
     /// Handles SIGTERM on node `n`: transfers leadership, and announces the restart in all further
     /// heartbeats (`control::run`).
     pub(crate) fn begin_shutdown(&mut self, n: usize) {
-        self.hand_over_leadership(n);
+        self.transfer_leadership(n);
         if let Some(control) = self.control(n) {
             control.restarts = true;
             self.heartbeat(n);
@@ -124,7 +124,7 @@ impl World {
     }
 
     /// Transfers leadership to another voter that is up (`control::leader_transfer`).
-    pub(crate) fn hand_over_leadership(&mut self, n: usize) {
+    pub(crate) fn transfer_leadership(&mut self, n: usize) {
         let Some(process) = &self.nodes[n].process else { return };
         let state = process.meta.state();
         let up = |id: &&NodeId| **id != self.nodes[n].id && !state.is_down(**id);

@@ -2,12 +2,12 @@
 //! cached in a fixed amount of memory (docs/decisions/0073-bounded-memory.md).
 //!
 //! A read of data fetches a missing page at the same time. A write needs no page: its checksums
-//! are kept as *changes* until a write-back, so that an overwrite costs a single disk write.
+//! are kept as *changes* until a write-out, so that an overwrite costs a single disk write.
 //!
 //! A page may be written at any time, but it *must* be written only when an era is closed or a
 //! snapshot is taken. After a restart, the stored checksums of a region are therefore *distrusted*
 //! if its write-intent record is later than the last closed era. (R17 makes that record durable
-//! before the data.) They count as unknown, and the replica's next write-back stores that.
+//! before the data.) They count as unknown, and the replica's next write-out stores that.
 //!
 //! A clean shutdown writes all pages, and nothing is distrusted after it.
 //!
@@ -61,7 +61,7 @@ struct Mismatch {
     crc: u32,
 }
 
-/// The pages that a write-back covers.
+/// The pages that a write-out covers.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Scope {
     Of(Owner),
@@ -81,7 +81,7 @@ pub(crate) struct ChecksumTable {
     pages: BTreeMap<u32, CachedPage>,
     /// The loaded pages, in the order in which they are considered for eviction.
     loaded: VecDeque<u32>,
-    /// The pages that each owner's write-back must write. No set is empty.
+    /// The pages that each owner's write-out must write. No set is empty.
     modified: BTreeMap<Owner, BTreeSet<u32>>,
     /// For each page, one bit per extent whose stored checksums are distrusted.
     distrusted: SparseArray<u64>,
@@ -131,17 +131,17 @@ impl ChecksumTable {
         self.loaded.len() * PAGE_BYTES + self.changed_bytes
     }
 
-    /// Whether changes should be written back to release their memory.
+    /// Whether changes should be written out to release their memory.
     pub(super) fn is_filling(&self) -> bool {
         self.changed_bytes > self.budget / 8 * 3
     }
 
-    /// Whether further changes have to wait for a write-back.
+    /// Whether further changes have to wait for a write-out.
     pub(super) fn is_full(&self) -> bool {
         self.changed_bytes > self.budget / 2
     }
 
-    /// The number of pages that the next write-back of a replica has to write.
+    /// The number of pages that the next write-out of a replica has to write.
     pub(super) fn modified_pages(&self, index: ReplicaIndex) -> usize {
         self.modified.get(&Owner::Replica(index)).map_or(0, BTreeSet::len)
     }
@@ -285,7 +285,7 @@ impl ChecksumTable {
         while let Some(&offset) = self.damaged.range(span.0..span.0 + span.1).next() {
             self.damaged.remove(&offset);
             for (number, _) in self.layout.words((offset, BLOCK)) {
-                self.write_back_soon(number);
+                self.write_out_soon(number);
             }
         }
     }
@@ -381,7 +381,7 @@ impl ChecksumTable {
             for (number, words) in self.layout.words((offset, BLOCK)) {
                 let damage = KnownDamage { index: words.start, expected: word, found: crc };
                 if self.update(number, |page| page.add_damage(damage, first_spare)) {
-                    self.write_back_soon(number);
+                    self.write_out_soon(number);
                 }
             }
             if self.damaged.len() < MAX_DAMAGED {
@@ -390,7 +390,7 @@ impl ChecksumTable {
         }
     }
 
-    fn write_back_soon(&mut self, number: u32) {
+    fn write_out_soon(&mut self, number: u32) {
         if self.update(number, |page| page.add_owner(Owner::Damage)) {
             self.modified.entry(Owner::Damage).or_default().insert(number);
         }
@@ -535,7 +535,7 @@ impl ChecksumTable {
     }
 }
 
-/// Write-back.
+/// Write-out.
 impl ChecksumTable {
     /// Starts a batch with the next pages of `scope`, from page `from` on. The caller must write them all.
     /// Also returns the page at which to continue, if there are more.

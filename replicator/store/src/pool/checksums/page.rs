@@ -12,12 +12,12 @@ use crate::pool::io::Ticket;
 /// The approximate bytes of a page's entries in the table's indexes.
 pub(super) const OVERHEAD: usize = 2 * size_of::<CachedPage>();
 
-/// Whose write-back has to include a change.
+/// Whose write-out has to include a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::pool) enum Owner {
     Replica(ReplicaIndex),
     Merges,
-    /// A change of the known damage, which is written back at once.
+    /// A change of the known damage, which is written out at once.
     Damage,
 }
 
@@ -40,7 +40,7 @@ pub(super) struct CachedPage {
     owners: SmallVec<[Owner; 2]>,
     readers: Vec<Reader>,
     loading: bool,
-    /// A write-back is using the page, so it must not be read from the disk.
+    /// A write-out is using the page, so it must not be read from the disk.
     pinned: bool,
     /// The page was used since it was last considered for eviction.
     referenced: bool,
@@ -86,7 +86,7 @@ impl CachedPage {
         !self.owners.is_empty()
     }
 
-    /// The memory that only a write-back can release.
+    /// The memory that only a write-out can release.
     pub(super) fn changed_bytes(&self) -> usize {
         match self.changes.capacity() {
             0 => 0,

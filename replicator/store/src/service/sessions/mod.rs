@@ -19,8 +19,8 @@
 //! guarantees that each kind of request delays a seal and renews the [`lease`].
 
 mod admission;
-mod handover;
 mod lease;
+mod ownership;
 mod repairs;
 
 use std::collections::BTreeMap;
@@ -30,8 +30,8 @@ use types::{EngineInstance, Epoch, Instant};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use self::admission::Phase;
-use self::handover::Handovers;
 use self::lease::{Lease, LeaseOwner};
+use self::ownership::OwnershipTransfers;
 use self::repairs::Repairs;
 use super::op::{Op, OpKind};
 use crate::api::{Output, SessionId};
@@ -114,7 +114,7 @@ pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
     pending: Slab<Pending>,
     replicas: BTreeMap<ReplicaIndex, Activity>,
-    handovers: Handovers,
+    transfers: OwnershipTransfers,
     repairs: Repairs,
 }
 
@@ -324,9 +324,9 @@ impl Sessions {
             .any(|(_, Pending { op, .. })| op.replica() == index && op.kind().mutates())
     }
 
-    /// Returns whether the replica may be written as far as its [`handover`]s are concerned. If not,
+    /// Returns whether the replica may be written as far as [`ownership`] transfers are concerned. If not,
     /// [`Self::unblocked_writes`] returns `write` later.
-    pub(super) fn poll_handover(
+    pub(super) fn poll_ownership(
         &mut self,
         pool: &mut Pool,
         index: ReplicaIndex,
@@ -337,9 +337,9 @@ impl Sessions {
             let reads = self.keys(|Pending { op, .. }| {
                 op.kind().uses_shared_extents() && family(op.replica()) == family(index)
             });
-            self.handovers.begin(index, reads);
+            self.transfers.begin(index, reads);
         }
-        self.handovers.poll(index, write)
+        self.transfers.poll(index, write)
     }
 
     /// The requests of all replicas, even deleted ones, that may be reading or repairing a shared extent.
@@ -366,7 +366,7 @@ impl Sessions {
     #[inline]
     pub(super) fn unblocked_writes(&mut self) -> Vec<Key> {
         let is_pending = |key| self.pending.get(key).is_some();
-        let mut writes = self.handovers.woken(is_pending);
+        let mut writes = self.transfers.woken(is_pending);
         writes.extend(self.repairs.woken(is_pending));
         writes
     }

@@ -10,13 +10,13 @@ use crate::format::layout::ReplicaIndex;
 use crate::slab::Key;
 
 #[derive(Debug, Default)]
-pub(super) struct Handovers {
+pub(super) struct OwnershipTransfers {
     /// The reads that each replica's writes wait for.
     reads: BTreeMap<ReplicaIndex, Vec<Key>>,
     writes: Vec<(ReplicaIndex, Key)>,
 }
 
-impl Handovers {
+impl OwnershipTransfers {
     /// Replica `heir` has become the only user of extents, which `reads` may be reading.
     pub(super) fn begin(&mut self, heir: ReplicaIndex, reads: Vec<Key>) {
         if !reads.is_empty() {

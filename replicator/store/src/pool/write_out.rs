@@ -1,4 +1,4 @@
-//! Checksum write-back: writes modified checksum pages, in batches.
+//! Checksum write-out: writes modified checksum pages, in batches.
 //!
 //! ```text
 //! load the pages ──▶ write one copy of each ──▶ sync ──▶ write the other copy
@@ -51,7 +51,7 @@ enum Stage {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Writeback {
+pub(super) struct WriteOut {
     /// Each job with the page at which it continues.
     jobs: VecDeque<(Job, u32)>,
     /// The page at which the next [`Job::Memory`] starts, so that it finds the oldest changes.
@@ -72,7 +72,7 @@ pub(super) struct Writeback {
 }
 
 /// See [`super::catch_up`].
-impl Writeback {
+impl WriteOut {
     pub(super) fn begin_catch_up(&mut self, index: ReplicaIndex, request: Key, now: Instant) {
         self.catch_ups.begin(index, request, now);
     }
@@ -115,7 +115,7 @@ impl Writeback {
     }
 }
 
-impl Writeback {
+impl WriteOut {
     pub(super) fn enqueue(&mut self, job: Job) {
         self.jobs.push_back((job, 0));
     }
@@ -173,7 +173,7 @@ impl Writeback {
             self.write_first_copies(checksums, ios, out);
             if self.writes + self.loading.len() == 0 {
                 self.stage = Stage::Syncing;
-                syncs.wait(SyncWake::Writeback);
+                syncs.wait(SyncWake::WriteOut);
             }
         }
         None

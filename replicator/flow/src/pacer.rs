@@ -206,7 +206,9 @@ impl Pacer {
             self.batches.stop();
         }
         let Some(rate) = self.rate else {
-            if let Some(bulk_began) = step.bulk_began.filter(|_| latency > goal) {
+            if let Some(bulk_began) = step.bulk_began
+                && latency > goal
+            {
                 // Between rare commits, bulk work may have run for only a small part of the step.
                 let active = now.since(bulk_began).max(STEP_INTERVAL).as_secs_f64();
                 self.rate = Some((0.7 * step.bytes as f64 / active).max(MIN_RATE));

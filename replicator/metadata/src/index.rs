@@ -119,7 +119,9 @@ impl Record for Volume {
         if self.lifecycle == Lifecycle::Creating {
             keys.extend(self.source.and_then(|source| source.snapshot()).map(VolumeKey::Source));
         }
-        if let Some(revert) = self.revert.filter(|_| self.reverting_to().is_some()) {
+        if let Some(revert) = self.revert
+            && self.reverting_to().is_some()
+        {
             keys.extend([
                 VolumeKey::Reverting,
                 VolumeKey::Source(revert.to),

@@ -270,7 +270,11 @@ impl Jobs {
                 (Kind::Rebuild, Subject::Volume(volume)) => Some(*volume),
                 _ => None,
             };
-            volumes.extend(volume.filter(|_| progress.idle >= STALL_TIMEOUT));
+            if let Some(volume) = volume
+                && progress.idle >= STALL_TIMEOUT
+            {
+                volumes.insert(volume);
+            }
         }
         volumes
     }

@@ -203,13 +203,14 @@ impl HeartbeatTable {
     pub fn space_version(&mut self, state: &State, node: NodeId, now: Instant) -> u64 {
         // The period changes seldom, and the nodes' turns are spread over it.
         let period = (state.volumes.len() as u64).next_power_of_two() * SPACE_NANOS_PER_VOLUME;
-        let current =
-            ((now.0 + period / 64 * (node.0 % 64)) / period, state.applied + self.usage_changes);
-        let last = self.space_versions.entry(node).or_insert(current);
-        if last.0 != current.0 {
-            *last = current;
+        let turn = (now.0 + period / 64 * (node.0 % 64)) / period;
+        let version = state.applied + self.usage_changes;
+        let (last_turn, last_version) = self.space_versions.entry(node).or_insert((turn, version));
+        if *last_turn != turn {
+            *last_turn = turn;
+            *last_version = version;
         }
-        last.1
+        *last_version
     }
 
     /// Records all the peers to which the data path from `node` is broken.
@@ -379,12 +380,19 @@ impl HeartbeatTable {
             }
         }
         let idle = planned.iter().all(|(_, action)| action.is_none());
-        let rebalance = idle.then(|| self.rebalancer.next(&targets, &self.worklist, now)).flatten();
-        let due = planned.into_iter().filter_map(|(volume, action)| {
+        let rebalance =
+            if idle { self.rebalancer.next(&targets, &self.worklist, now) } else { None };
+        let mut due = Vec::new();
+        for (volume, action) in planned {
             let waited = self.waiting.remove(&volume);
-            action.filter(|action| self.is_due(state, *action, waited, now))
-        });
-        due.chain(rebalance).collect()
+            if let Some(action) = action
+                && self.is_due(state, action, waited, now)
+            {
+                due.push(action);
+            }
+        }
+        due.extend(rebalance);
+        due
     }
 
     /// Whether `action`, from [`Self::replacements`], is still the right one in `state`.
@@ -525,8 +533,10 @@ impl HeartbeatTable {
         let second = membership::second_of_two(state);
         self.two_voters = second.map(|_| self.two_voters.unwrap_or(now));
         let overdue = self.two_voters.is_some_and(|since| now.since(since) >= TWO_VOTERS_TIMEOUT);
-        if let Some(change) = change.or(second.filter(|_| overdue).map(Change::Demote)) {
+        if let Some(change) = change {
             steps.push((Key::Membership, Step::Membership(change)));
+        } else if overdue && let Some(second) = second {
+            steps.push((Key::Membership, Step::Membership(Change::Demote(second))));
         }
         let degraded = || {
             self.worklist

@@ -22,7 +22,9 @@ pub fn plan(state: &State, gone: &[NodeId], lags: impl Fn(NodeId) -> bool) -> Op
     let able = |node: &NodeId| enough && up(node) && !lags(*node);
     let learner = members.learners.iter().copied().find(able);
     // Grow before shrink.
-    if let Some(learner) = learner.filter(|_| voters < MAX_VOTERS) {
+    if let Some(learner) = learner
+        && voters < MAX_VOTERS
+    {
         return Some(Change::PromoteVoter(learner));
     }
     let useless: Vec<NodeId> =

@@ -38,9 +38,13 @@ impl Upgrade {
 
     /// Compares the digests if they are of the same index. Returns whether `node` has just diverged.
     pub fn compare(&mut self, node: NodeId, theirs: Digest, ours: Digest) -> bool {
-        theirs.applied == ours.applied
-            && self.agrees.insert(node, theirs == ours) != Some(false)
-            && theirs != ours
+        if theirs.applied != ours.applied {
+            return false;
+        }
+        let had_diverged = self.has_diverged(node);
+        let agrees = theirs == ours;
+        self.agrees.insert(node, agrees);
+        !agrees && !had_diverged
     }
 
     #[must_use]
@@ -68,8 +72,12 @@ impl Upgrade {
                 && (node.node == here || self.agrees.get(&node.node) == Some(&true))
         });
         let ready = ready && state.attainable_version() > state.version && !degraded();
-        self.ready_since = ready.then(|| self.ready_since.unwrap_or(now));
-        (now.since(self.ready_since?) >= after).then(|| state.attainable_version())
+        if !ready {
+            self.ready_since = None;
+            return None;
+        }
+        let ready_since = *self.ready_since.get_or_insert(now);
+        (now.since(ready_since) >= after).then(|| state.attainable_version())
     }
 }
 

@@ -34,7 +34,9 @@ impl Worklist {
             self.nodes_changed = Some(now);
             let mut classes = vec![PoolClass::High, PoolClass::Medium, PoolClass::Low];
             classes.retain(|class| state.pools().any(|(_, pool)| pool.class == *class));
-            changes.take_if(|_| classes != self.classes);
+            if classes != self.classes {
+                changes = None;
+            }
             self.classes = classes;
         }
         let affected = match changes {

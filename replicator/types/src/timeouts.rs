@@ -58,7 +58,7 @@ impl Timeouts {
         let check = |name, value: Duration, min, max, reason| {
             let seconds = value.as_secs();
             let error = InvalidTimeout { name, seconds, min, max, reason };
-            (min..=max).contains(&seconds).then_some(seconds).ok_or(error)
+            if (min..=max).contains(&seconds) { Ok(seconds) } else { Err(error) }
         };
         let reason = "two pings must fit into it, and TCP closes a silent connection after 10 s";
         let link = check("link", self.link, 2, 9, reason)?;

@@ -263,7 +263,9 @@ fn end(bus: &mut impl Bus, phase: Phase, error: IoError) {
     bus.enter(phase);
     bus.fail_older_images();
     for (_, req) in take(&mut bus.in_flight).iter() {
-        if let Some(io) = req.io().filter(|_| !req.is_completed()) {
+        if let Some(io) = req.io()
+            && !req.is_completed()
+        {
             bus.complete(io.requester, Err(error));
         }
     }

@@ -172,7 +172,10 @@ impl Core {
     pub fn keep_last_member(&mut self) -> bool {
         let alone = self.which(Member::is_required).len() == 1;
         let intact = self.which(|m| m.in_sync() && !m.broken && (alone || m.only_rebooted));
-        let Some(index) = self.nearest(intact).filter(|_| self.is_flushed()) else { return false };
+        let Some(index) = self.nearest(intact) else { return false };
+        if !self.is_flushed() {
+            return false;
+        }
         self.members[index].stale = false;
         true
     }

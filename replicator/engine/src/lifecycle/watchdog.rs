@@ -222,7 +222,10 @@ impl Overdue {
     }
 
     fn time_out(&mut self, core: &Core, seq: u64, req: &InFlightRequest) {
-        let Some(io) = req.io().filter(|_| !req.is_completed()) else { return };
+        let Some(io) = req.io() else { return };
+        if req.is_completed() {
+            return;
+        }
         let reads_block = |other: &InFlightRequest| {
             other.io().is_some_and(|io| io.requester == Requester::Partial(seq))
         };

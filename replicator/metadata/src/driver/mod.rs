@@ -297,7 +297,9 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     fn restart(&mut self, raw: RawNode<MemoryLog>, durable: HardState) {
         self.raw = raw;
         self.durable = durable;
-        self.opened_at.take_if(|_| durable.suspended.is_none());
+        if durable.suspended.is_none() {
+            self.opened_at = None;
+        }
     }
 
     /// Builds the context that is stored with an entry, so that its outcome can be matched to the

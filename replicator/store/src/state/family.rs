@@ -391,8 +391,10 @@ impl Family {
         logical: LogicalExtent,
         physical: PhysicalExtent,
     ) -> Option<RedirectExtent> {
-        let holes =
-            self.holes(logical, physical).filter(|_| !self.awaits_sweep(logical, physical))?;
+        let holes = self.holes(logical, physical)?;
+        if self.awaits_sweep(logical, physical) {
+            return None;
+        }
         Some(RedirectExtent::new((logical, physical, holes)))
     }
 

@@ -35,7 +35,10 @@ impl Queue {
     }
 
     fn pop(&mut self, reached: RecordSeq) -> Option<Wake> {
-        self.0.front().filter(|(record, _)| *record <= reached)?;
+        let (record, _) = self.0.front()?;
+        if *record > reached {
+            return None;
+        }
         self.0.pop_front().map(|(_, wake)| wake)
     }
 }

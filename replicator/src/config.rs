@@ -201,8 +201,8 @@ pub struct Settings {
     /// [default: 96]
     #[arg(long, value_name = "MIB")]
     pub buffer_mib: Option<u64>,
-    /// Use kernel TLS for data connections where available (Linux 6.14, module tls) [default: true]
-    #[arg(long, value_name = "BOOL")]
+    /// Ignored. Accepted so that configurations of 0.3.0 and earlier still start (decision 111)
+    #[arg(long, value_name = "BOOL", hide = true)]
     pub kernel_tls: Option<bool>,
     /// Log level: error, warn, info, debug, trace, or per module, e.g. info,raft=debug
     /// [default: info]
@@ -269,8 +269,6 @@ pub struct Config {
     pub scrub: Duration,
     /// The budget for I/O buffers, in bytes.
     pub buffers: u64,
-    /// Whether to use kernel TLS for data connections where available.
-    pub kernel_tls: bool,
     /// Filter directives for `tracing_subscriber::EnvFilter`.
     pub log: String,
 }
@@ -489,7 +487,6 @@ impl Settings {
             nbd_connections: nbd_connections as usize,
             scrub: Duration::from_secs(scrub_days * 86_400),
             buffers: buffer_mib << 20,
-            kernel_tls: self.kernel_tls.unwrap_or(true),
             log,
         })
     }

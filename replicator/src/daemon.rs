@@ -171,7 +171,6 @@ pub async fn serve(config: Config, mut stopped: watch::Receiver<bool>) -> Result
     let settings = DataConfig {
         node: config.node,
         credentials: credentials.clone(),
-        kernel_tls: config.kernel_tls,
         grants: credentials.is_some().then(|| Arc::new(meta.clone()) as _),
         scrub: config.scrub,
         buffers: config.buffers,

@@ -140,7 +140,7 @@ impl TlsIdentity {
             .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(own_certificates.clone());
         // Disable session resumption, so that a removed node cannot come back through an old
-        // session.
+        // session. A 0.3.0 peer with kernel TLS would also close the connection on a ticket.
         server.send_tls13_tickets = 0;
         let cas = trusted.subjects();
         let verifier = WebPkiServerVerifier::builder_with_provider(trusted, provider())
@@ -152,9 +152,6 @@ impl TlsIdentity {
             .with_custom_certificate_verifier(Arc::new(Hinting { verifier, cas }))
             .with_client_cert_resolver(own_certificates.clone());
         client.resumption = Resumption::disabled();
-        // The data thread hands keys to the kernel.
-        server.enable_secret_extraction = true;
-        client.enable_secret_extraction = true;
         Ok(Self {
             cluster,
             subject,

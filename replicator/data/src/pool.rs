@@ -25,8 +25,6 @@ pub struct DataConfig {
     pub node: NodeId,
     /// This node's certificate and trusted CAs; `None` in a cluster without certificates.
     pub credentials: Option<Credentials>,
-    /// Whether to use kernel TLS if the kernel supports it.
-    pub kernel_tls: bool,
     /// Checks the epoch of each remote session; `None` where peers are not authenticated anyway.
     pub grants: Option<Arc<dyn Grants>>,
     /// Time in which each attached volume is scrubbed once.

@@ -106,7 +106,7 @@ impl Thread {
         let listener =
             hostio::net::into_ring(OwnedFd::from(listener)).map_err(setup("data listener"))?;
         let cx = Context::new(ring, events, address, directory);
-        let access = Access::new(config.credentials, config.grants, config.kernel_tls);
+        let access = Access::new(config.credentials, config.grants);
         let net = Connections::new(config.node, listener, access, budgets.peers);
         Ok(Self {
             cx,

@@ -13,7 +13,6 @@ mod error;
 pub mod fuse;
 mod ioctl;
 pub mod killed;
-pub mod ktls;
 pub mod loop_backing;
 pub mod loopdev;
 pub mod mountinfo;

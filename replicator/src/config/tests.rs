@@ -48,6 +48,21 @@ fn flags_override_the_file() {
 }
 
 #[test]
+fn obsolete_kernel_tls_setting_is_accepted_and_ignored() {
+    use clap::{Args as _, FromArgMatches as _};
+    let checked = |settings: Settings| format!("{:?}", settings.check().unwrap());
+    for value in ["true", "false"] {
+        let from_file = file::parse(&format!("kernel_tls = {value}\n{GOOD}")).unwrap();
+        assert_eq!(checked(from_file), checked(good()));
+
+        let command = Settings::augment_args(clap::Command::new("replicator"));
+        let matches = command.try_get_matches_from(["replicator", "--kernel-tls", value]).unwrap();
+        let from_flags = Settings::from_arg_matches(&matches).unwrap();
+        assert_eq!(checked(from_flags.or(good())), checked(good()));
+    }
+}
+
+#[test]
 fn initial_voters_follow_from_peers() {
     let peers = |list: &[(u64, &str)]| {
         let peers = list

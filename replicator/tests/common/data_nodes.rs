@@ -89,7 +89,6 @@ impl DataNodes {
         let config = DataConfig {
             node: node.id,
             credentials: None,
-            kernel_tls: false,
             grants: None,
             scrub: Duration::from_secs(7 * 86_400),
             buffers: 96 << 20,

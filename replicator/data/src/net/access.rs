@@ -4,7 +4,7 @@ use super::conn::Conn;
 use crate::grants::{Grants, Verdict};
 use credentials::Credentials;
 use std::sync::Arc;
-use tracing::{info, warn};
+use tracing::warn;
 use types::NodeId;
 use wire::Hello;
 
@@ -13,19 +13,12 @@ pub(crate) struct Access {
     credentials: Option<Credentials>,
     /// The version of the set of removed nodes that open connections were last checked against.
     checked_version: u64,
-    /// Whether the kernel takes over TLS after the handshake.
-    offload: bool,
     grants: Option<Arc<dyn Grants>>,
 }
 
 impl Access {
-    pub(crate) fn new(
-        credentials: Option<Credentials>,
-        grants: Option<Arc<dyn Grants>>,
-        kernel_tls: bool,
-    ) -> Self {
-        let offload = kernel_tls && credentials.is_some() && kernel_has_tls();
-        Self { credentials, checked_version: 0, offload, grants }
+    pub(crate) fn new(credentials: Option<Credentials>, grants: Option<Arc<dyn Grants>>) -> Self {
+        Self { credentials, checked_version: 0, grants }
     }
 
     pub(super) fn verdict(&self, hello: &Hello) -> Verdict {
@@ -36,8 +29,7 @@ impl Access {
     /// of an outbound connection. Returns `None` while this node has no usable certificate.
     pub(super) fn secure(&self, conn: Conn, node: Option<NodeId>) -> Option<Conn> {
         let Some(credentials) = &self.credentials else { return Some(conn) };
-        conn.with_offload(self.offload)
-            .with_tls(credentials.current()?, node)
+        conn.with_tls(credentials.current()?, node)
             .inspect_err(|error| warn!(%error, "cannot set up TLS for a data connection"))
             .ok()
     }
@@ -51,15 +43,4 @@ impl Access {
         let version = self.credentials.as_ref().map_or(0, |own| own.removed_nodes().version());
         core::mem::replace(&mut self.checked_version, version) != version
     }
-}
-
-fn kernel_has_tls() -> bool {
-    let probed = hostio::ktls::probe();
-    match &probed {
-        Ok(()) => info!("data connections use kernel TLS"),
-        Err(reason) => {
-            info!(%reason, "data connections use rustls; kernel TLS needs Linux 6.14 and the tls module")
-        }
-    }
-    probed.is_ok()
 }

@@ -4,10 +4,9 @@
 #[cfg(test)]
 mod tests;
 
-use super::kernel_tls::KernelTls;
 use super::tls::Tls;
 use credentials::{RemovedNodes, Subject, TlsIdentity};
-use hostio::{Completion, Fd, Op, Ring, Token, ktls};
+use hostio::{Completion, Fd, Op, Ring, Token};
 use nix::sys::socket::{Shutdown, SockaddrStorage, getpeername, setsockopt, shutdown, sockopt};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -64,11 +63,8 @@ pub(super) struct Conn {
     inbound: bool,
     owner: u32,
     fd: Fd,
-    /// `None` in a cluster without certificates, and once `kernel` has replaced it.
+    /// `None` in a cluster without certificates.
     tls: Option<Box<Tls>>,
-    kernel: Option<Box<KernelTls>>,
-    /// Whether the switch to kernel TLS is still to be attempted.
-    offload: bool,
     decoder: Decoder,
     connecting: bool,
     receiving: bool,
@@ -98,8 +94,6 @@ impl Conn {
             owner,
             fd,
             tls: None,
-            kernel: None,
-            offload: false,
             decoder: Decoder::default(),
             connecting: false,
             receiving: false,
@@ -127,28 +121,16 @@ impl Conn {
         Ok(self)
     }
 
-    /// Switches to kernel TLS after the handshake, if `offload`.
-    pub(super) fn with_offload(self, offload: bool) -> Self {
-        Self { offload, ..self }
-    }
-
-    /// `None` without TLS. Otherwise the peer's subject, once the handshake is complete.
-    fn peer_subject(&self) -> Option<Option<Subject>> {
-        let tls = self.tls.as_ref().map(|tls| tls.peer());
-        tls.or(self.kernel.as_ref().map(|kernel| kernel.peer))
-    }
-
     /// Whether the connection uses TLS and its peer is not known to be a removed node.
     pub(super) fn is_admitted(&self, removed: &RemovedNodes) -> bool {
-        self.peer_subject().is_some_and(
-            |peer| !matches!(peer, Some(Subject::Node(node)) if removed.contains(node)),
-        )
+        let Some(tls) = &self.tls else { return false };
+        !matches!(tls.peer(), Some(Subject::Node(node)) if removed.contains(node))
     }
 
     /// Whether `hello` names the node of the peer's certificate. Always true without TLS.
     pub(super) fn certificate_matches(&self, hello: &Hello) -> bool {
         let claimed = Some(Subject::Node(hello.process.node));
-        self.peer_subject().is_none_or(|peer| peer == claimed)
+        self.tls.as_ref().is_none_or(|tls| tls.peer() == claimed)
     }
 
     /// The peer's `IP:PORT`, for messages.
@@ -209,7 +191,7 @@ impl Conn {
         }
         if let Some(control) = self.tls.as_mut().and_then(|tls| tls.outgoing()) {
             // Send through the ring, not directly: a refusal must be reported while the peer's
-            // address is still known, and these bytes must be read before the switch to kernel TLS.
+            // address is still known.
             return self.send(vec![control], false, ring);
         }
         if let Some((markers, signals)) = self.unacknowledged.take() {
@@ -248,11 +230,6 @@ impl Conn {
     }
 
     fn send(&mut self, mut bufs: Vec<Buf>, at_once: bool, ring: &mut Ring) {
-        if let Some(kernel) = &mut self.kernel
-            && let Err(error) = kernel.before_send(bufs.iter().map(Buf::len).sum())
-        {
-            return self.fail(&error, ring);
-        }
         if at_once {
             hostio::net::send_at_once(&self.fd, &mut bufs);
         }
@@ -297,47 +274,12 @@ impl Conn {
                     Some(buf) => self.decoder.received(buf, bytes),
                     None => {}
                 }
-                if let Some(kernel) = &mut self.kernel
-                    && completion.result == Err(nix::libc::EIO)
-                {
-                    if let Err(error) = kernel.take_control_record() {
-                        self.fail(&error, ring);
-                    }
-                } else if bytes == 0 {
-                    if self.kernel.is_some() && completion.result == Err(nix::libc::EBADMSG) {
-                        events.push(Event::TlsError(rustls::Error::DecryptError));
-                    }
+                if bytes == 0 {
                     self.close(ring);
                 }
                 self.decode(None, ring, events);
-                self.try_offload(ring);
             }
         }
-    }
-
-    /// Switches to kernel TLS between two receives. No send may be in flight, or the kernel would
-    /// encrypt it a second time.
-    fn try_offload(&mut self, ring: &mut Ring) {
-        let quiet = !self.sending && !self.draining && !self.closed;
-        if !(self.offload && quiet && self.tls.as_ref().is_some_and(|it| it.can_offload())) {
-            return;
-        }
-        self.offload = false;
-        let Some(tls) = self.tls.take_if(|_| ktls::prepare(&self.fd).is_ok()) else { return };
-        match tls.offload(Fd::clone(&self.fd)) {
-            Ok(kernel) => self.kernel = Some(Box::new(kernel)),
-            Err(error) => {
-                // The peer's subject is no longer known, so the frames just decoded must not be
-                // served.
-                self.draining = true;
-                self.fail(&error, ring);
-            }
-        }
-    }
-
-    fn fail(&mut self, error: &std::io::Error, ring: &mut Ring) {
-        tracing::warn!(%error, "closed a data connection: kernel TLS failed");
-        self.close(ring);
     }
 
     /// Passes received bytes to TLS, or starts the handshake if there are none.

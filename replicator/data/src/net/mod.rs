@@ -5,7 +5,6 @@
 
 mod access;
 mod conn;
-mod kernel_tls;
 mod peers;
 mod refusals;
 mod tls;

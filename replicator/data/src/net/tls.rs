@@ -1,18 +1,15 @@
-//! User-space TLS for one data connection. It only transforms bytes; the ring sends and receives
-//! them.
+//! TLS for one data connection. It only transforms bytes; the ring sends and receives them.
 
-use super::kernel_tls::{KernelTls, RECORD, Schedule};
 use credentials::{Subject, TlsIdentity};
-use hostio::Fd;
-use rustls::CipherSuite;
 use rustls::client::UnbufferedClientConnection;
 use rustls::server::UnbufferedServerConnection;
 use rustls::unbuffered::{ConnectionState, EncodeError, UnbufferedStatus};
-use std::io;
 use std::sync::Arc;
 use types::{Buf, BufMut, NodeId};
 use wire::Receive;
 
+/// The most plaintext bytes in one record.
+const RECORD: usize = 16 << 10;
 /// The size of the receive buffer. It holds several records, each slightly over 16 KiB at most.
 const RECEIVE_BUFFER: usize = 128 << 10;
 /// The bytes that a record adds to its plaintext.
@@ -79,32 +76,6 @@ impl Tls {
             Side::Server(side) => side.peer_certificates(),
         };
         self.identity.subject_of(certificates).filter(|_| self.ready)
-    }
-
-    /// Whether the kernel can take over now. No partial record may be buffered in either direction.
-    pub(super) fn can_offload(&self) -> bool {
-        let suite = match &self.side {
-            Side::Client(side) => side.negotiated_cipher_suite(),
-            Side::Server(side) => side.negotiated_cipher_suite(),
-        };
-        let known =
-            suite.is_some_and(|suite| suite.suite() == CipherSuite::TLS13_AES_128_GCM_SHA256);
-        known && self.ready && self.start == self.end && self.outgoing.is_empty()
-    }
-
-    /// Hands the connection to the kernel; see [`KernelTls::new`].
-    pub(super) fn offload(self, fd: Fd) -> io::Result<KernelTls> {
-        let peer = self.peer();
-        let parts = match self.side {
-            Side::Client(side) => side
-                .dangerous_into_kernel_connection()
-                .map(|(keys, it)| (keys, Schedule::Client(it))),
-            Side::Server(side) => side
-                .dangerous_into_kernel_connection()
-                .map(|(keys, it)| (keys, Schedule::Server(it))),
-        };
-        let (secrets, schedule) = parts.map_err(io::Error::other)?;
-        KernelTls::new(fd, secrets, schedule, peer)
     }
 
     /// Lends the buffer for the next receive.

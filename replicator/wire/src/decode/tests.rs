@@ -145,7 +145,6 @@ fn every_frame_decodes_however_the_stream_is_split() {
     }
 }
 
-/// This happens when a connection switches to kernel TLS, which can be anywhere in a frame.
 #[test]
 fn frame_begun_in_an_external_buffer_continues_in_the_decoders_own() {
     let frames = samples();

@@ -12,7 +12,7 @@ mount -t tmpfs tmpfs /run
 printf '#!/bin/sh\nexec /sbin/modprobe -d %s "$@"\n' "$1" >/run/modprobe
 chmod +x /run/modprobe
 echo /run/modprobe >/proc/sys/kernel/modprobe
-/run/modprobe -a loop ublk_drv aesni-intel tls
+/run/modprobe -a loop ublk_drv
 shift
 cd /run
 TMPDIR=/run "$@"

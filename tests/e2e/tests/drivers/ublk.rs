@@ -269,28 +269,10 @@ async fn orphaned_io_eventually_fails(fixture: &Fixture) {
     assert!(fixture.devices(2).is_empty());
 }
 
-/// Only these kernels have the tls module, so kernel TLS is tested here with complete daemons.
-fn the_kernel_encrypts_if_it_can_change_keys(fixture: &Fixture) {
-    let wanted = hostio::process::kernel_version() >= (6, 14);
-    for namespace in [1, 2].map(|node| fixture.lab.layout.namespace(node)) {
-        let output = sh(&format!("nsenter --net=/run/netns/{namespace} cat /proc/net/tls_stat"));
-        let counted = |name| {
-            let mut lines = output.lines().filter(|line| line.contains(name));
-            lines.any(|line| line.split_whitespace().last() != Some("0"))
-        };
-        assert_eq!(
-            ["TlsCurrTxSw", "TlsCurrRxSw", "Error"].map(counted),
-            [wanted, wanted, false],
-            "{output}"
-        );
-    }
-}
-
 async fn lifecycle() {
     let fixture = Fixture::new().await;
     every_kind_of_request_is_served(&fixture).await;
     writers_notice_no_restart(&fixture).await;
-    the_kernel_encrypts_if_it_can_change_keys(&fixture);
     device_expands_online_or_at_next_attach(&fixture).await;
     a_pod_has_its_files_again_after_its_device_was_deleted_by_hand(&fixture).await;
     a_device_that_gave_errors_is_not_served_again(&fixture).await;

@@ -1,5 +1,4 @@
-//! Tests with both ends of a connection on one ring, using rustls or kernel TLS.
-//! `scripts/kernel-tls` provides a kernel that supports it.
+//! Tests with both ends of a connection on one ring.
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -25,14 +24,14 @@ fn frame(seq: u64) -> Frame {
 }
 
 /// Returns node 1 (the client) and node 2 (the server).
-fn pair(ring: &mut Ring, offload: [bool; 2]) -> [Conn; 2] {
+fn pair(ring: &mut Ring) -> [Conn; 2] {
     let ca = CertificateAuthority::new(ClusterId::default()).unwrap();
     let end = |index: usize, fd: Fd, purpose, to| {
         setsockopt(&fd, sockopt::SndBuf, &(128 << 10)).unwrap();
         let subject = Subject::Node(NodeId(index as u64 + 1));
         let own = TlsIdentity::parse(&ca.issue(ClusterId::default(), subject).unwrap()).unwrap();
         let conn = Conn::new(index as u32, fd, purpose, Instant(0));
-        conn.with_offload(offload[index]).with_tls(Arc::new(own), to).unwrap()
+        conn.with_tls(Arc::new(own), to).unwrap()
     };
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -66,9 +65,12 @@ fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
     }
 }
 
-fn exchange(offload: [bool; 2]) {
+/// Each end receives both forms of KeyUpdate: the request, and the reply that requests nothing. The
+/// latter is what a 0.3.0 peer with kernel TLS sends.
+#[test]
+fn frames_survive_key_updates() {
     let ring = &mut Ring::new(16).unwrap();
-    let mut ends = pair(ring, offload);
+    let mut ends = pair(ring);
     let mut received = [0; 2];
     for first in (0..FRAMES).step_by(BURST as usize) {
         // The first burst follows the handshake at once, one side after the other; later both send at the same time.
@@ -77,11 +79,12 @@ fn exchange(offload: [bool; 2]) {
             let awaited = [from == 1, from == 1 || first == 0];
             while (0..2).any(|end| awaited[end] && received[end] < first + BURST) {
                 turn(ring, &mut ends, &mut received);
-                assert!(!ends.iter().any(Conn::is_closed), "{offload:?} at {received:?}");
+                assert!(!ends.iter().any(Conn::is_closed), "closed at {received:?}");
             }
         }
-        assert_eq!(ends.each_ref().map(|end| end.kernel.is_some()), offload);
-        ends.iter_mut().filter_map(|end| end.tls.as_mut()).for_each(|it| it.change_keys());
+        for end in &mut ends {
+            end.tls.as_mut().unwrap().change_keys();
+        }
     }
     let removed = RemovedNodes::default();
     removed.replace([NodeId(1)].into());
@@ -89,14 +92,6 @@ fn exchange(offload: [bool; 2]) {
     ends[0].close(ring);
     while !ends.iter().all(Conn::is_finished) {
         turn(ring, &mut ends, &mut received);
-    }
-}
-
-#[test]
-fn frames_survive_key_updates_with_rustls_and_kernel_tls() {
-    exchange([false, false]);
-    if ktls::probe().is_ok() {
-        [[true, false], [false, true], [true, true]].into_iter().for_each(exchange);
     }
 }
 

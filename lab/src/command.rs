@@ -331,7 +331,7 @@ async fn status(lab: &Lab) -> Result<()> {
             .collect();
         let cut = if net::is_cut(&lab.layout, node)? { ", CUT OFF" } else { "" };
         let pool = state.pools.get(&node).map(|pools| {
-            pools.iter().map(|it| it.to_string_lossy()).collect::<Vec<_>>().join(", ")
+            pools.iter().map(|pool| pool.to_string_lossy()).collect::<Vec<_>>().join(", ")
         });
         say!(
             "  n{node}: {}; pool {}{cut}",

@@ -266,10 +266,10 @@ mod tests {
             device: format!("/dev/loop{n}").into(),
             backing: Some(backing.into()),
         };
-        let found = with_stacked((0..).zip(backings).map(device).collect(), |it| {
-            it.is_below(Path::new("/lab"))
+        let found = with_stacked((0..).zip(backings).map(device).collect(), |device| {
+            device.is_below(Path::new("/lab"))
         });
-        let names: Vec<_> = found.iter().filter_map(|it| it.device.to_str()).collect();
+        let names: Vec<_> = found.iter().filter_map(|device| device.device.to_str()).collect();
         assert_eq!(names, ["/dev/loop1", "/dev/loop2", "/dev/loop0"]);
     }
 

@@ -155,7 +155,8 @@ async fn ledger_follows_postgres_to_another_node() {
     let present = present
         .iter()
         .map(|row| {
-            let (client, seq): (i32, i64) = (row.get(0), row.get(1));
+            let client: i32 = row.get(0);
+            let seq: i64 = row.get(1);
             (u32::try_from(client).unwrap(), u64::try_from(seq).unwrap())
         })
         .collect();

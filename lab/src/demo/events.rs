@@ -63,7 +63,8 @@ impl Watcher {
     ) -> Result<Instant> {
         let expected =
             |event: &&Event| event.kind() == kind && event.boottime_ns > since.0 && matches(event);
-        let find = |events: &Vec<Event>| events.iter().find(expected).map(|it| it.boottime_ns);
+        let find =
+            |events: &Vec<Event>| events.iter().find(expected).map(|event| event.boottime_ns);
         let waiting = self.events.wait_for(|events| find(events).is_some());
         let late = || format!("no {kind:?} event within {limit:?}");
         let seen = timeout(limit, waiting).await.with_context(late)?.with_context(late)?;

@@ -42,8 +42,9 @@ impl Demo {
         let print = |what: &str, at: Instant| {
             progress.detail(&format!("{what} {:.2} s after the cut", seconds_between(cut, at)));
         };
-        let detected =
-            watcher.wait_for(EventKind::NodeDown, cut, STEP_TIMEOUT, |it| it.node == first).await?;
+        let detected = watcher
+            .wait_for(EventKind::NodeDown, cut, STEP_TIMEOUT, |event| event.node == first)
+            .await?;
         // The lab acts as kubelet, for a pod that was moved as soon as its node was declared down.
         let target = (self.lab.layout.address(second), POSTGRES_PORT).into();
         self.ledger.set_target(target)?;

@@ -62,7 +62,8 @@ fn openssl(arguments: &[&str]) -> Result<()> {
 /// Writes a key `NAME.key` and its certificate `NAME.crt`, valid for servers and clients.
 fn sign(dir: &Path, name: &str, subject: &str, names: &str) -> Result<()> {
     let at = |ending: &str| dir.join(format!("{name}.{ending}")).display().to_string();
-    let (ca, ca_key) = (dir.join("ca.crt"), dir.join("ca.key"));
+    let ca = dir.join("ca.crt");
+    let ca_key = dir.join("ca.key");
     openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", &at("key")])?;
     let alternatives = format!("subjectAltName={names}");
     let usage = "extendedKeyUsage=serverAuth,clientAuth";

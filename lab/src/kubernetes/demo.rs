@@ -117,8 +117,9 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     let recovered = wait_for_connection(&demo.ledger, next.server).await?;
     let first_commit = wait_for_commit(&demo.ledger, next.server).await?;
     let [staged, mounted] = mounts.await??;
-    let detected =
-        watcher.wait_for(EventKind::NodeDown, cut, STEP_TIMEOUT, |it| it.node == cut_node).await?;
+    let detected = watcher
+        .wait_for(EventKind::NodeDown, cut, STEP_TIMEOUT, |event| event.node == cut_node)
+        .await?;
     let [fenced, sealed, attached] =
         watcher.wait_for_failover(&demo.volume.1, cut, STEP_TIMEOUT).await?;
     let timeline = Timeline {

@@ -50,7 +50,8 @@ pub async fn audit(
     let acknowledged = acknowledged(files, clients)?.into_iter().map(|(row, ..)| row).collect();
     let mut present = BTreeSet::new();
     for row in database.query("select client, seq from ledger", &[]).await? {
-        let (client, seq): (i32, i64) = (row.get(0), row.get(1));
+        let client: i32 = row.get(0);
+        let seq: i64 = row.get(1);
         present.insert((u32::try_from(client)?, u64::try_from(seq)?));
     }
     Ok(compare(&sent(files, clients)?, &acknowledged, &present))

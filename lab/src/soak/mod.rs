@@ -298,7 +298,8 @@ impl Soak {
         let end = Instant::now() + RESYNC_TIMEOUT;
         while Instant::now() < end {
             let attachment = client.get_attachment(&self.pod.volume.volume_id).await?;
-            let count = |role| attachment.replicas.iter().filter(|it| it.role() == role).count();
+            let count =
+                |role| attachment.replicas.iter().filter(|replica| replica.role() == role).count();
             // Two members mean that the resync finished between two polls. The round is then like
             // one in the steady state.
             if count(ReplicaRole::Resyncing) > 0 || count(ReplicaRole::Member) >= 2 {

@@ -180,7 +180,8 @@ impl Context {
     /// Removes a session without notifying the store, which has closed it itself. Its queued requests
     /// are dropped: they would never be answered, and so would occupy the pool's window for ever.
     pub(crate) fn forget_session(&mut self, session: SessionId) -> Option<SessionClient> {
-        self.work.retain(|work| !matches!(work, Work::Request(it) if it.link == session.0));
+        self.work
+            .retain(|work| !matches!(work, Work::Request(request) if request.link == session.0));
         self.sessions.remove(&session)
     }
 }

@@ -165,7 +165,8 @@ impl Frontends {
         socket: Option<OwnedFd>,
     ) {
         let Ok(volume) = volumes.get(id) else { return };
-        let serves = |it: &&Entry| it.volume == id && matches!(it.kind, Kind::Server { .. });
+        let serves =
+            |entry: &&Entry| entry.volume == id && matches!(entry.kind, Kind::Server { .. });
         if self.entries.values().filter(serves).count() >= MAX_NBD_CLIENTS {
             warn!(volume = %id, "too many NBD clients; one was refused");
             return;
@@ -335,7 +336,7 @@ impl Frontends {
         // Its descriptors must be closed before the control plane hears that it is gone.
         drop(kind);
         if let Some(epoch) = epoch {
-            let left = self.entries.values().filter(|it| it.serves_kernel_device_of(volume));
+            let left = self.entries.values().filter(|entry| entry.serves_kernel_device_of(volume));
             cx.report(DataEvent::LinkDead { volume, epoch, left: left.count() });
         }
         if let Some(attachment) = self.attachments.get_mut(&volume) {

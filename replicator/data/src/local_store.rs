@@ -50,7 +50,7 @@ impl LocalStore {
         match (&mut self.pool, input) {
             // Another pool must not report the replica as missing (R11).
             (pool, Input::Open { session, hello })
-                if pool.as_ref().is_none_or(|it| it.id != hello.pool) =>
+                if pool.as_ref().is_none_or(|open| open.id != hello.pool) =>
             {
                 let reason = "its pool is out of service".to_owned();
                 let reply = Reply::Failed(WireError::Refused { reason });

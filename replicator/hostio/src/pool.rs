@@ -281,7 +281,7 @@ pub fn stable_name(path: &Path) -> PathBuf {
     let links = std::fs::read_dir("/dev/disk/by-id").into_iter().flatten().flatten();
     let links = links.map(|link| link.path());
     links
-        .filter(|link| link.canonicalize().is_ok_and(|it| it == path))
+        .filter(|link| link.canonicalize().is_ok_and(|target| target == path))
         .min()
         .unwrap_or_else(|| path.to_owned())
 }

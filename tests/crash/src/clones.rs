@@ -21,7 +21,7 @@ impl Work {
     fn any_snapshot(&mut self, at: usize) -> Option<(SnapshotId, Vec<Block>)> {
         let volume = &self.model.volumes[at];
         let chosen = volume.snapshots.get(self.rng.index(volume.snapshots.len().max(1)));
-        let chosen = chosen.filter(|it| it.state == SnapshotState::Taken)?;
+        let chosen = chosen.filter(|snapshot| snapshot.state == SnapshotState::Taken)?;
         let block = |block| {
             let Some(place) =
                 self.store().locate(replica(volume.n), Some(chosen.id), block * BLOCK)?
@@ -102,7 +102,7 @@ pub(crate) fn check_leaks(opened: &mut Opened<'_, '_>) -> Result<(), String> {
     loop {
         let replicas = opened.store.replicas();
         let stats = opened.store.stats();
-        let most = replicas.iter().map(|it| it.allocated).sum::<u64>()
+        let most = replicas.iter().map(|replica| replica.allocated).sum::<u64>()
             + stats.redirect_extents * stats.extent_size;
         if stats.capacity - stats.free > most {
             return Err(format!("extents have leaked: {stats:?} with {replicas:?}"));

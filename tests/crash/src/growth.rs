@@ -37,7 +37,8 @@ pub(crate) fn nearly_full(mut disk: Disk) -> Result<Vec<BlockData>, String> {
     let stats = opened.store.stats();
     let data = Buf::zeroed(BLOCK as usize);
     for offset in (0..stats.capacity - FREE).step_by(stats.extent_size as usize) {
-        let (data, crc) = (data.clone(), crc32c(data.as_slice()));
+        let data = data.clone();
+        let crc = crc32c(data.as_slice());
         opened.ask(session, Request::Write { offset, data, crc, era: Era(1) })?;
     }
     Ok(image.flatten())

@@ -228,7 +228,8 @@ impl Cuts {
         let seed = self.seed;
         let boot = self.boot;
         let prefix = self.tally.prefixes;
-        let (kept, sectors) = (cut.describe(&fewest), Cut::kept(&fewest));
+        let kept = cut.describe(&fewest);
+        let sectors = Cut::kept(&fewest);
         self.tally.losses.push(format!(
             "seed {seed}, boot {boot}, prefix {prefix}, {sectors} sectors kept {kept}: {what}"
         ));
@@ -378,7 +379,8 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         }
         cuts.boot += 1;
     }
-    cuts.tally.clones = model.volumes.iter().filter(|it| it.origin != it.n).count() as u64;
+    cuts.tally.clones =
+        model.volumes.iter().filter(|volume| volume.origin != volume.n).count() as u64;
     cuts.tally.reverts = model.reverts;
     cuts.tally.rebuilds = model.rebuilds;
     cuts.tally

@@ -184,7 +184,7 @@ async fn group_snapshot_of_data_and_log_under_load_is_consistent() {
         let id = &group
             .snapshots
             .iter()
-            .find(|it| it.source_volume_id == volume.volume_id)
+            .find(|snapshot| snapshot.source_volume_id == volume.volume_id)
             .unwrap()
             .snapshot_id;
         kubelet.restore(&claim(id), id, TIMEOUT).await.unwrap()
@@ -216,7 +216,10 @@ async fn group_snapshot_of_data_and_log_under_load_is_consistent() {
     );
     let holdfast = |args: &str| e2e::holdfast(&lab, &Vec::from_iter(args.split(' ')));
     let again = holdfast("snapshot create both --volume wal --volume data").unwrap();
-    assert!(group.snapshots.iter().all(|it| again.contains(&it.snapshot_id)), "{again}");
+    assert!(
+        group.snapshots.iter().all(|snapshot| again.contains(&snapshot.snapshot_id)),
+        "{again}"
+    );
     assert!(
         format!("{:#}", holdfast("snapshot delete both.wal").unwrap_err()).contains("--group both")
     );

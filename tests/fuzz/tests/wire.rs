@@ -10,7 +10,8 @@ use wire::{
 fn frames() -> Vec<Frame> {
     let data = Buf::copy_of(&[7; 4096]);
     let crc = crc32c(data.as_slice());
-    let (era, above) = (Era(3), EraStamp { epoch: Epoch(2), era: Era(1) });
+    let era = Era(3);
+    let above = EraStamp { epoch: Epoch(2), era: Era(1) };
     let snapshot = SnapshotId::from_bytes([3; 16]);
     let requests = [
         Request::Seal,

@@ -88,10 +88,10 @@ pub fn next_command(state: &State, record: &Volume) -> Option<Command> {
     let Volume { volume, epoch, isr_version, .. } = *record;
     let instance = EngineInstance::default();
     let (down, up): (Vec<&Replica>, Vec<_>) =
-        record.replicas.values().partition(|it| state.is_unavailable(it));
-    let in_isr = |it: &&Replica| record.isr.contains(&it.replica);
-    let in_sync = |it: &Replica| InSync { replica: it.replica, boot: BootId::default() };
-    if let Some(new) = up.iter().find(|it| it.state == ReplicaState::Creating) {
+        record.replicas.values().partition(|replica| state.is_unavailable(replica));
+    let in_isr = |replica: &&Replica| record.isr.contains(&replica.replica);
+    let in_sync = |replica: &Replica| InSync { replica: replica.replica, boot: BootId::default() };
+    if let Some(new) = up.iter().find(|replica| replica.state == ReplicaState::Creating) {
         return Some(Command::ReplicaReady { replica: new.replica });
     }
     let mut up = up.into_iter();
@@ -122,7 +122,7 @@ pub fn next_command(state: &State, record: &Volume) -> Option<Command> {
                 volume,
                 epoch,
                 isr_version,
-                add: in_sync(up.find(|it| !in_isr(it))?),
+                add: in_sync(up.find(|replica| !in_isr(replica))?),
             },
         },
     })
@@ -131,9 +131,9 @@ pub fn next_command(state: &State, record: &Volume) -> Option<Command> {
 /// The pool of `node`, in which each tenth replica has `grown` by that many bytes.
 pub fn usage(state: &State, node: NodeId, grown: u64) -> NodePools {
     let mut pool = Pool::default();
-    for (number, (_, it)) in state.replicas_on(node).enumerate() {
+    for (number, (_, replica)) in state.replicas_on(node).enumerate() {
         pool.allocated
-            .insert(it.replica, VOLUME_BYTES / 2 + if number % 10 == 0 { grown } else { 0 });
+            .insert(replica.replica, VOLUME_BYTES / 2 + if number % 10 == 0 { grown } else { 0 });
     }
     let free = POOL_BYTES - pool.allocated.values().sum::<u64>();
     [(location(node.0).pool, Pool { free, available: free, ..pool })].into()

@@ -215,10 +215,12 @@ impl World {
     }
 
     fn roll_back_all(&mut self, images: Vec<Backup>) {
-        let older = |it: &Backup| it.log.last_index() < self.checks.recovery.catalog_index(it.node);
+        let older = |image: &Backup| {
+            image.log.last_index() < self.checks.recovery.catalog_index(image.node)
+        };
         if !self.all_informed()
             || !images.iter().all(older)
-            || !images.iter().map(|it| it.node).eq(self.remaining())
+            || !images.iter().map(|image| image.node).eq(self.remaining())
         {
             return;
         }

@@ -384,7 +384,7 @@ impl World {
                 let n = self.clients[client].node;
                 let uuid = self.checks.volumes[volume];
                 let attached = self.data_mut(n).and_then(|data| data.volumes.get(&uuid));
-                if attached.is_some_and(|it| it.engine.has_unreplicated_writes()) {
+                if attached.is_some_and(|attached| attached.engine.has_unreplicated_writes()) {
                     self.counters.count(Counter::WriteBacks, 1);
                     self.checks.blocks[volume].unreplicated(epoch, id.0, block..block + count);
                     if self.rng.one_in(16) {

@@ -551,7 +551,8 @@ impl World {
         // Do the same wherever the store has copied the damaged block.
         let Node { process: Some(process), drives, .. } = &mut self.nodes[at.node] else { return };
         let Some(store) = process.data.pools[at.number].open() else { return };
-        for Rotten { good, bad, .. } in self.corrupted.iter().filter(|it| it.place.0 == at) {
+        for Rotten { good, bad, .. } in self.corrupted.iter().filter(|rotten| rotten.place.0 == at)
+        {
             drives[at.number]
                 .disk
                 .replace(bad, good, |disk, offset| !disk.is_verified(store, offset));

@@ -339,7 +339,7 @@ impl Plan {
     /// Adds accidents until `to`. They replace the faults that exchange a pool, which a node can
     /// recognise only with the help of its log.
     pub fn add_accidents(&mut self, nodes: usize, to: Time, rng: &mut Rng) {
-        self.faults.retain(|it| !matches!(it.kind, Kind::Swap { .. } | Kind::Image { .. }));
+        self.faults.retain(|fault| !matches!(fault.kind, Kind::Swap { .. } | Kind::Image { .. }));
         let mut add = |at, lasts, kind, when| {
             self.faults.push(Fault { at, lasts, kind, target: None, when });
         };
@@ -347,7 +347,8 @@ impl Plan {
         while at < to {
             let accident = Accident::random(nodes, rng);
             let mut lasts = rng.between(3, 35) * SEC;
-            let mut when = rng.pick(&Trigger::ALL).filter(|_| rng.chance(30)).map(|it| (it, 0));
+            let mut when =
+                rng.pick(&Trigger::ALL).filter(|_| rng.chance(30)).map(|trigger| (trigger, 0));
             match accident {
                 Accident::LoseLog { .. } | Accident::LoseAllLogs => lasts = 0,
                 Accident::LoseMajority { gone } if rng.chance(60) => {

@@ -94,7 +94,7 @@ impl World {
     /// Checks at the end of a run that each pool has the size of its disk.
     pub(crate) fn check_sizes(&mut self) {
         let lags = |at: &DiskId| {
-            self.store(*at).is_some_and(|it| it.stats().size != self.drive(*at).disk.size())
+            self.store(*at).is_some_and(|store| store.stats().size != self.drive(*at).disk.size())
         };
         if let Some(at) = (0..self.nodes.len()).flat_map(|n| self.disks(n)).find(lags) {
             self.violation(format!("liveness: the pool on {at} has not grown with it"));

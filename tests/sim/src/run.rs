@@ -402,7 +402,7 @@ impl World {
                 && !node.pool_dead
                 && !spent
                 && !state.is_down(node.id)
-                && state.pools().any(|(it, pool)| it.node == node.id && !pool.is_out())
+                && state.pools().any(|(owner, pool)| owner.node == node.id && !pool.is_out())
         };
         let pools = self.nodes.iter().filter(usable).count();
         let desired = (record.repl as usize).min(pools);

@@ -98,7 +98,7 @@ impl Crate {
             return self.follow(next, rest, taken);
         }
         let mut items =
-            module.items.iter().filter(|it| rest.is_empty() || !matches!(it, Item::Fn(_)));
+            module.items.iter().filter(|item| rest.is_empty() || !matches!(item, Item::Fn(_)));
         if items.any(|item| name_of(item).is_some_and(|name| name == first)) {
             return Some(Definition { module: at, name: first.clone() });
         }

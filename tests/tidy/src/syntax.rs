@@ -41,7 +41,9 @@ pub fn bindings(tree: &UseTree, prefix: &[String]) -> Vec<(String, Segments)> {
         }
         UseTree::Rename(name) => vec![(name.rename.to_string(), with(&name.ident))],
         UseTree::Glob(_) => vec![("*".into(), prefix.to_vec())],
-        UseTree::Group(group) => group.items.iter().flat_map(|it| bindings(it, prefix)).collect(),
+        UseTree::Group(group) => {
+            group.items.iter().flat_map(|tree| bindings(tree, prefix)).collect()
+        }
     }
 }
 
@@ -100,7 +102,9 @@ impl VisitMut for WithoutTests {
     }
 
     fn visit_item_impl_mut(&mut self, block: &mut syn::ItemImpl) {
-        block.items.retain(|item| !matches!(item, ImplItem::Fn(it) if for_tests(&it.attrs)));
+        block
+            .items
+            .retain(|item| !matches!(item, ImplItem::Fn(method) if for_tests(&method.attrs)));
     }
 }
 

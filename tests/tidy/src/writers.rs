@@ -87,9 +87,9 @@ impl<'a> Declared<'a> {
     /// The crate's type behind references and containers: `T` of `Option<&T>` or `BTreeMap<K, T>`.
     fn held_by(&self, module: usize, of: &Type) -> Option<Definition> {
         let path = match of {
-            Type::Reference(it) => return self.held_by(module, &it.elem),
-            Type::Slice(it) => return self.held_by(module, &it.elem),
-            Type::Path(it) => &it.path,
+            Type::Reference(reference) => return self.held_by(module, &reference.elem),
+            Type::Slice(slice) => return self.held_by(module, &slice.elem),
+            Type::Path(named) => &named.path,
             _ => return None,
         };
         let last = path.segments.last()?;
@@ -108,16 +108,18 @@ impl<'a> Declared<'a> {
     /// Whether all that `access` reaches of a field of type `of` is a struct of the crate.
     fn only_lends(&self, module: usize, of: &Type, access: Access) -> bool {
         let reached = match (access, of) {
-            (Access::Lend, Type::Reference(it)) => {
-                return self.only_lends(module, &it.elem, access);
+            (Access::Lend, Type::Reference(reference)) => {
+                return self.only_lends(module, &reference.elem, access);
             }
-            (Access::Lend, Type::Path(it)) => self.source.resolve(module, &segments(&it.path)),
+            (Access::Lend, Type::Path(named)) => {
+                self.source.resolve(module, &segments(&named.path))
+            }
             (Access::LendElement, _) => self.held_by(module, of),
             _ => None,
         };
-        reached.is_some_and(|it| {
-            let mut items = self.source.modules[it.module].items.iter();
-            items.any(|item| matches!(item, Item::Struct(item) if item.ident == it.name))
+        reached.is_some_and(|definition| {
+            let mut items = self.source.modules[definition.module].items.iter();
+            items.any(|item| matches!(item, Item::Struct(item) if item.ident == definition.name))
         })
     }
 }
@@ -145,10 +147,14 @@ impl<'a> Finder<'a> {
     /// The crate's type that the value of `expression` is or holds.
     fn held_by(&self, expression: &Expr) -> Option<Definition> {
         match expression {
-            Expr::Path(it) => self.variables.get(&it.path.get_ident()?.to_string())?.clone(),
-            Expr::Struct(it) => self.declared.source.resolve(self.module, &segments(&it.path)),
-            Expr::Field(it) => {
-                let (owner, field) = self.field(it)?;
+            Expr::Path(variable) => {
+                self.variables.get(&variable.path.get_ident()?.to_string())?.clone()
+            }
+            Expr::Struct(literal) => {
+                self.declared.source.resolve(self.module, &segments(&literal.path))
+            }
+            Expr::Field(member) => {
+                let (owner, field) = self.field(member)?;
                 self.declared.held_by(owner.module, &field.ty)
             }
             Expr::MethodCall(call) => {
@@ -175,28 +181,32 @@ impl<'a> Finder<'a> {
 
     fn write(&mut self, place: &Expr, access: Access) {
         match place {
-            Expr::Tuple(places) => places.elems.iter().for_each(|it| self.write(it, access)),
-            Expr::Field(it) => match self.field(it) {
+            Expr::Tuple(places) => {
+                places.elems.iter().for_each(|element| self.write(element, access))
+            }
+            Expr::Field(member) => match self.field(member) {
                 Some((owner, field)) => {
                     if !self.declared.only_lends(owner.module, &field.ty, access) {
                         let name = field.ident.iter().map(ToString::to_string).collect();
                         self.writes.push((owner.clone(), name));
                     }
                 }
-                None => self.write(&it.base, access),
+                None => self.write(&member.base, access),
             },
-            Expr::Index(it) if access == Access::Lend => self.write(&it.expr, Access::LendElement),
+            Expr::Index(indexed) if access == Access::Lend => {
+                self.write(&indexed.expr, Access::LendElement)
+            }
             Expr::MethodCall(call) if call.method == "lock" => self.write(&call.receiver, access),
-            _ => inside(place).into_iter().for_each(|it| self.write(it, access)),
+            _ => inside(place).into_iter().for_each(|inner| self.write(inner, access)),
         }
     }
 
     /// `pattern` gets what is in `container`, as in a `for` or an `if let`.
     fn unpack(&mut self, pattern: &syn::Pat, container: &Expr) {
         match container {
-            Expr::Reference(it) if it.mutability.is_some() => {
-                self.write(&it.expr, Access::LendElement);
-                self.visit_expr(&it.expr);
+            Expr::Reference(reference) if reference.mutability.is_some() => {
+                self.write(&reference.expr, Access::LendElement);
+                self.visit_expr(&reference.expr);
             }
             _ => self.visit_expr(container),
         }
@@ -205,10 +215,12 @@ impl<'a> Finder<'a> {
 
     fn bind(&mut self, pattern: &syn::Pat, held: Option<Definition>) {
         match pattern {
-            syn::Pat::Ident(it) => drop(self.variables.insert(it.ident.to_string(), held)),
+            syn::Pat::Ident(binding) => {
+                drop(self.variables.insert(binding.ident.to_string(), held))
+            }
             syn::Pat::Tuple(syn::PatTuple { elems, .. })
             | syn::Pat::TupleStruct(syn::PatTupleStruct { elems, .. }) => {
-                elems.iter().for_each(|it| self.bind(it, held.clone()));
+                elems.iter().for_each(|element| self.bind(element, held.clone()));
             }
             _ => {}
         }
@@ -218,12 +230,12 @@ impl<'a> Finder<'a> {
 /// The `x` of `(x)`, `*x`, `&x`, `x?`, `x[i]` and `lock(x)`.
 fn inside(expression: &Expr) -> Option<&Expr> {
     match expression {
-        Expr::Paren(it) => Some(&it.expr),
-        Expr::Unary(it) => Some(&it.expr),
-        Expr::Reference(it) => Some(&it.expr),
-        Expr::Try(it) => Some(&it.expr),
-        Expr::Index(it) => Some(&it.expr),
-        Expr::Call(call) if matches!(&*call.func, Expr::Path(it) if it.path.is_ident("lock")) => {
+        Expr::Paren(parenthesized) => Some(&parenthesized.expr),
+        Expr::Unary(unary) => Some(&unary.expr),
+        Expr::Reference(reference) => Some(&reference.expr),
+        Expr::Try(tried) => Some(&tried.expr),
+        Expr::Index(indexed) => Some(&indexed.expr),
+        Expr::Call(call) if matches!(&*call.func, Expr::Path(function) if function.path.is_ident("lock")) => {
             call.args.first()
         }
         _ => None,
@@ -257,24 +269,28 @@ impl Visit<'_> for Finder<'_> {
     }
 
     fn visit_macro(&mut self, call: &syn::Macro) {
-        expressions_in(call.tokens.clone()).iter().for_each(|it| self.visit_expr(it));
+        expressions_in(call.tokens.clone()).iter().for_each(|argument| self.visit_expr(argument));
     }
 
     fn visit_expr(&mut self, expression: &Expr) {
         match expression {
-            Expr::Assign(it) => self.write(&it.left, Access::Assign),
-            Expr::Binary(it) if assigns(it.op) => self.write(&it.left, Access::Assign),
-            Expr::Reference(it) if it.mutability.is_some() => self.write(&it.expr, Access::Lend),
-            Expr::MethodCall(it) if CHANGING_METHODS.split(' ').any(|name| it.method == name) => {
-                self.write(&it.receiver, Access::Lend);
+            Expr::Assign(assignment) => self.write(&assignment.left, Access::Assign),
+            Expr::Binary(binary) if assigns(binary.op) => self.write(&binary.left, Access::Assign),
+            Expr::Reference(reference) if reference.mutability.is_some() => {
+                self.write(&reference.expr, Access::Lend)
             }
-            Expr::MethodCall(it) if it.method.to_string().ends_with("_mut") => {
-                self.write(&it.receiver, Access::LendElement);
+            Expr::MethodCall(call)
+                if CHANGING_METHODS.split(' ').any(|name| call.method == name) =>
+            {
+                self.write(&call.receiver, Access::Lend);
             }
-            Expr::Let(it) => return self.unpack(&it.pat, &it.expr),
-            Expr::ForLoop(it) => {
-                self.unpack(&it.pat, &it.expr);
-                return self.visit_block(&it.body);
+            Expr::MethodCall(call) if call.method.to_string().ends_with("_mut") => {
+                self.write(&call.receiver, Access::LendElement);
+            }
+            Expr::Let(condition) => return self.unpack(&condition.pat, &condition.expr),
+            Expr::ForLoop(for_loop) => {
+                self.unpack(&for_loop.pat, &for_loop.expr);
+                return self.visit_block(&for_loop.body);
             }
             _ => {}
         }

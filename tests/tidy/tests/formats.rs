@@ -14,7 +14,7 @@ fn text(tokens: impl ToTokens) -> String {
 }
 
 fn attributes(all: &[Attribute], name: &str) -> String {
-    all.iter().filter(|it| it.path().is_ident(name)).map(text).collect()
+    all.iter().filter(|attribute| attribute.path().is_ident(name)).map(text).collect()
 }
 
 fn is_encoded(all: &[Attribute]) -> bool {
@@ -48,14 +48,17 @@ fn schema() -> BTreeSet<String> {
         }
         for item in syn::parse_file(&source).unwrap().items {
             match item {
-                Item::Struct(it) if is_encoded(&it.attrs) => lines.extend(fields(
-                    &(text(it.ident) + &attributes(&it.attrs, "serde")),
-                    &it.fields,
+                Item::Struct(definition) if is_encoded(&definition.attrs) => lines.extend(fields(
+                    &(text(definition.ident) + &attributes(&definition.attrs, "serde")),
+                    &definition.fields,
                 )),
-                Item::Enum(it) if is_encoded(&it.attrs) => {
-                    for (number, variant) in it.variants.iter().enumerate() {
-                        let owner =
-                            format!("{}{}.{number}", it.ident, attributes(&it.attrs, "serde"));
+                Item::Enum(definition) if is_encoded(&definition.attrs) => {
+                    for (number, variant) in definition.variants.iter().enumerate() {
+                        let owner = format!(
+                            "{}{}.{number}",
+                            definition.ident,
+                            attributes(&definition.attrs, "serde")
+                        );
                         lines.insert(format!(
                             "{owner} {}{}",
                             variant.ident,

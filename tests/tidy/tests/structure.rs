@@ -71,8 +71,9 @@ fn crates() -> Vec<Crate> {
 /// The violations of the three rules in one crate, one line each.
 fn violations(source: &Crate, folders: &[(&str, &str)]) -> Vec<String> {
     let imports = Imports::of(source);
-    let cycles = imports.in_cycles().into_iter().map(|it| format!("in a cycle: {it}"));
-    let forbidden = imports.against(folders).into_iter().map(|it| format!("not in FOLDERS: {it}"));
+    let cycles = imports.in_cycles().into_iter().map(|import| format!("in a cycle: {import}"));
+    let forbidden =
+        imports.against(folders).into_iter().map(|import| format!("not in FOLDERS: {import}"));
     let shared = writers(source).into_iter().filter(|(_, files)| files.len() > MAX_WRITERS);
     let shared = shared.map(|(name, files)| format!("too many writers: {name}: {files:?}"));
     cycles.chain(forbidden).chain(shared).collect()
@@ -129,7 +130,7 @@ fn a_cycle_is_found_however_it_is_spelt() {
         "mod inner { use crate::a::A; }",
     ] {
         let cycle = ["a.rs -> b/mod.rs: B", "b/c.rs -> a.rs: A", "b/mod.rs -> b/c.rs: C"];
-        assert_eq!(with(closing), cycle.map(|it| format!("in a cycle: {it}")), "{closing}");
+        assert_eq!(with(closing), cycle.map(|import| format!("in a cycle: {import}")), "{closing}");
     }
     for harmless in [
         "pub use crate::a::A;",

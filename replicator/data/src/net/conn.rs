@@ -197,7 +197,7 @@ impl Conn {
         if let Some((markers, signals)) = self.unacknowledged.take() {
             self.queue.insert(0, wire::acknowledgement(markers, signals));
         }
-        if !self.queue.is_empty() && self.tls.as_ref().is_none_or(|it| it.is_ready()) {
+        if !self.queue.is_empty() && self.tls.as_ref().is_none_or(|tls| tls.is_ready()) {
             self.send_batch(ring);
         }
         if self.draining && !self.sending {

@@ -99,7 +99,8 @@ impl MemDevice {
                 let first = self.range(offset, len)?.start / types::REGION as usize;
                 // A short result makes clients ask again.
                 let regions = self.bytes.chunks(types::REGION as usize).skip(first).take(3);
-                let map: Vec<u8> = regions.map(|it| u8::from(!types::is_zeros(it))).collect();
+                let map: Vec<u8> =
+                    regions.map(|region| u8::from(!types::is_zeros(region))).collect();
                 Ok(Some(BufMut::copy_of(&map).freeze()))
             }
             BlockOp::Flush => {

@@ -149,7 +149,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     ));
     assert_eq!(client.find_volume("secret").await.unwrap().repl, 1);
     let pool = other.local_client(1).unwrap().get_statistics().await.unwrap().pools.remove(0);
-    assert_eq!(pool.replicas.iter().map(|it| it.allocated_bytes).max(), Some(3 * MIB));
+    assert_eq!(pool.replicas.iter().map(|replica| replica.allocated_bytes).max(), Some(3 * MIB));
 
     // The first cluster cannot know whether the second was a test, or has taken its place.
     site.sh(&format!("{}; holdfast backup create secret", other.shell_environment()));
@@ -192,7 +192,7 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
     assert_eq!(warnings(), "");
     site.backup(&format!(
         "delete {} --yes",
-        second.iter().find(|it| it["volume"] == "wal").unwrap()["id"]
+        second.iter().find(|backup| backup["volume"] == "wal").unwrap()["id"]
     ));
     assert!(warnings().contains("together with wal"));
     site.backup("create db");
@@ -201,7 +201,10 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
     site.backup(&format!("delete {} --yes", site.backup("list db")[2]["id"]));
     assert_eq!(site.backup("prune --keep-last 1 --yes").len(), 0);
     let chosen = site.backup("restore --all --dry-run");
-    assert_eq!(Vec::from_iter(chosen.iter().map(|it| &it["unix_ms"])), [&first[0]["unix_ms"]; 2]);
+    assert_eq!(
+        Vec::from_iter(chosen.iter().map(|backup| &backup["unix_ms"])),
+        [&first[0]["unix_ms"]; 2]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -41,12 +41,14 @@ impl Rounds {
                     .into_iter()
                     .flatten()
                     .flatten()
-                    .map(|it| it.file_name()),
+                    .map(|entry| entry.file_name()),
             )
         };
         let before = locks();
         let mut child = site.spawn(command);
-        while locks().iter().all(|it| before.contains(it)) && child.try_wait().unwrap().is_none() {
+        while locks().iter().all(|lock| before.contains(lock))
+            && child.try_wait().unwrap().is_none()
+        {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         let scale = 16 << self.random.below(7);
@@ -73,7 +75,7 @@ impl Rounds {
     /// Restores each new backup, and checks all.
     fn verify(&mut self) {
         let ids = Vec::from_iter(
-            self.site.backup("list").iter().map(|it| it["id"].as_str().unwrap().to_owned()),
+            self.site.backup("list").iter().map(|backup| backup["id"].as_str().unwrap().to_owned()),
         );
         self.listed.retain(|id, _| ids.contains(id));
         for id in ids {
@@ -137,7 +139,8 @@ impl Rounds {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_listed_backup_restores_and_nothing_is_left_behind() {
     let default = if kit::part(1).is_some() { 12 } else { 200 };
-    let count: usize = std::env::var("HOLDFAST_ROUNDS").map_or(default, |it| it.parse().unwrap());
+    let count: usize =
+        std::env::var("HOLDFAST_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap());
     let site = Site::new(SIZE_MIB).await;
     site.write(0, SIZE_MIB);
     let server = site.sh("mkdir share target; mount -t tmpfs -o size=256M share share; mount --bind share target; s3-server minio minio");

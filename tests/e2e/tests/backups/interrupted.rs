@@ -32,7 +32,8 @@ async fn transfers_continue_where_they_stopped() {
     assert!(site.backup("create db")[0]["uploaded_bytes"].as_u64().unwrap() < 145 * MIB);
 
     throttle(&site, true);
-    let reached = async || client.find_volume("copy").await.map_or(0, |it| it.restored_bytes);
+    let reached =
+        async || client.find_volume("copy").await.map_or(0, |volume| volume.restored_bytes);
     let mut mover = site.spawn("restore db --name copy");
     eventually("progress is recorded", async || Ok(reached().await > 0)).await.unwrap();
     mover.kill().and_then(|()| mover.wait()).unwrap();
@@ -44,7 +45,7 @@ async fn transfers_continue_where_they_stopped() {
         let (_parts, mut response) = client.restore_volume(&other).await?;
         Ok(tokio::time::timeout(e2e::TIMEOUT, response.message())
             .await?
-            .is_err_and(|it| it.message().contains("the restore began")))
+            .is_err_and(|error| error.message().contains("the restore began")))
     };
     eventually("another backup is refused", is_refused).await.unwrap();
 

@@ -83,7 +83,8 @@ impl Site {
 
     pub fn sh(&self, script: &str) -> String {
         let output = self.command(script).output().unwrap();
-        let [out, error] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        let [out, error] =
+            [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(output.status.success(), "{script}: {out}{error}");
         out.trim().to_owned()
     }

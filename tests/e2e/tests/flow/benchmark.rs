@@ -50,7 +50,7 @@ fn percentiles(load: &Load) -> [f64; 2] {
     let mut all = load.take_latencies();
     all.sort_unstable();
     [50, 99].map(|percent| {
-        all.get(all.len() * percent / 100).map_or(f64::NAN, |it| it.as_secs_f64() * 1e3)
+        all.get(all.len() * percent / 100).map_or(f64::NAN, |latency| latency.as_secs_f64() * 1e3)
     })
 }
 

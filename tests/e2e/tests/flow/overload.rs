@@ -19,7 +19,7 @@ async fn history(lab: &Lab) -> (u64, Vec<Event>, Vec<u64>) {
     let cluster = client.get_cluster().await.unwrap();
     let mut events = client.last_events(1000, "").await.unwrap();
     events.retain(|event| matches!(event.kind(), EventKind::NodeDown | EventKind::IsrShrunk));
-    (cluster.term, events, cluster.volumes.iter().map(|it| it.epoch).collect())
+    (cluster.term, events, cluster.volumes.iter().map(|volume| volume.epoch).collect())
 }
 
 /// Runs `work` on all volumes until each has transferred `bytes`. Nothing else may happen.

@@ -25,7 +25,10 @@ async fn nothing_changes(shared_disk: bool, outages: &[(Outage, u64)]) {
     let idle = join_all((1..=3).map(|node| Mounted::on(&lab, node, &[]))).await;
     let busy = [Busy::on(&lab, 1).await, Busy::on(&lab, 3).await];
     let versions = async || {
-        let ids = busy.iter().map(|it| &it.id).chain(idle.iter().map(|it| &it.volume.volume_id));
+        let ids = busy
+            .iter()
+            .map(|attached| &attached.id)
+            .chain(idle.iter().map(|attached| &attached.volume.volume_id));
         join_all(ids.map(|id| history(&lab, id))).await
     };
     let before = versions().await;

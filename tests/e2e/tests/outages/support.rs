@@ -63,7 +63,7 @@ pub async fn is_marked_down(lab: &Lab, node: u64) {
     let client = lab.local_client(1).unwrap();
     let down = async || {
         let nodes = client.get_cluster().await.unwrap_or_default().nodes;
-        Ok(nodes.iter().any(|it| it.node == node && it.state() == NodeState::Down))
+        Ok(nodes.iter().any(|member| member.node == node && member.state() == NodeState::Down))
     };
     eventually("the node is marked as down", down).await.unwrap();
 }

@@ -86,7 +86,7 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
             let report = lab.local_client(node)?.get_node().await?;
             Ok([report.log_filesystem, report.pools[0].filesystem.clone()]
                 .into_iter()
-                .all(|it| it.is_some_and(|it| it.unallocated_bytes == 0)))
+                .all(|pool| pool.is_some_and(|pool| pool.unallocated_bytes == 0)))
         })
         .await
         .unwrap();
@@ -129,7 +129,11 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
         assert_eq!(unallocated(&pool.metadata().unwrap()), 0, "{pool:?}");
         let statistics = lab.local_client(node).unwrap().get_statistics().await.unwrap();
         let io = statistics.pools[0].io.clone().unwrap();
-        assert_eq!([io.write, io.discard].map(|it| it.unwrap().errors), [0, 0], "{pool:?}");
+        assert_eq!(
+            [io.write, io.discard].map(|counters| counters.unwrap().errors),
+            [0, 0],
+            "{pool:?}"
+        );
         let below = statistics.log_filesystem.unwrap();
         println!("{below:?}");
         assert!(below.low && !below.exhausted);

@@ -28,8 +28,9 @@ async fn status_on(lab: &Lab, node: u64, options: &[String], text: &str) {
 async fn resynced_in_place(lab: &Lab, db: &str, before: &client::api::Volume) {
     let client = lab.client(1).unwrap();
     assert_eq!(differing_blocks(lab, 1, &client, db, 2).await.unwrap(), 0);
-    let ids =
-        |it: &client::api::Volume| Vec::from_iter(it.replicas.iter().map(|r| r.replica_id.clone()));
+    let ids = |volume: &client::api::Volume| {
+        Vec::from_iter(volume.replicas.iter().map(|r| r.replica_id.clone()))
+    };
     assert_eq!(ids(&client.get_volume(db).await.unwrap()), ids(before));
 }
 

@@ -140,7 +140,7 @@ async fn volumes_are_exported_from_the_read_only_disk_of_a_crashed_node() {
     }
 
     let disk = lab.layout.dir.join("disk");
-    let block = fs::read(&disk).unwrap().chunks(4096).position(|it| it == [1; 4096]).unwrap();
+    let block = fs::read(&disk).unwrap().chunks(4096).position(|block| block == [1; 4096]).unwrap();
     File::options()
         .write(true)
         .open(disk)

@@ -42,8 +42,8 @@ async fn reconfigure(lab: &Lab, node: u64, change: impl FnOnce(&mut Vec<PathBuf>
     let client = lab.local_client(node).unwrap();
     let attached = client.get_node().await.unwrap().attachments;
     restart_replicator(lab, node, Signal::SIGKILL).await.unwrap();
-    for it in attached {
-        let resumed = async || Ok(client.attach_volume(&it.volume_id, "").await.is_ok());
+    for volume in attached {
+        let resumed = async || Ok(client.attach_volume(&volume.volume_id, "").await.is_ok());
         eventually("the device is taken over", resumed).await.unwrap();
     }
 }
@@ -146,11 +146,11 @@ async fn pools_grow_with_their_device_or_file() {
     run("losetup", &["--set-capacity", &pools(&lab, 1).await[0].path]).unwrap();
     let client = lab.client(1).unwrap();
     let grown = async || {
-        Ok(client.get_cluster().await?.nodes[0].pools.iter().all(|it| it.bytes > POOL_BYTES))
+        Ok(client.get_cluster().await?.nodes[0].pools.iter().all(|pool| pool.bytes > POOL_BYTES))
     };
     eventually("both pools have grown", grown).await.unwrap();
     reconfigure(&lab, 1, |_| ()).await;
-    assert_eq!(pools(&lab, 1).await.iter().filter(|it| it.bytes > POOL_BYTES).count(), 2);
+    assert_eq!(pools(&lab, 1).await.iter().filter(|pool| pool.bytes > POOL_BYTES).count(), 2);
     holds(&lab, &volume, 1).await;
 }
 
@@ -188,7 +188,7 @@ async fn a_hung_disk_delays_no_volume_of_another() {
             .await?
             .volumes
             .iter()
-            .flat_map(|it| &it.io)
+            .flat_map(|volume| &volume.io)
             .any(|io| io.oldest_seconds > 0.5))
     };
     eventually("the first volume waits", waits).await.unwrap();

@@ -39,7 +39,7 @@ async fn pool_counts(lab: &Lab) -> (u64, u64) {
     for node in 1..=lab.nodes {
         let pool = lab.local_client(node).unwrap().get_statistics().await.unwrap().pools.remove(0);
         read += pool.io.unwrap().read.unwrap().bytes;
-        allocated += pool.replicas.iter().map(|it| it.allocated_bytes).sum::<u64>();
+        allocated += pool.replicas.iter().map(|replica| replica.allocated_bytes).sum::<u64>();
     }
     (read, allocated)
 }
@@ -98,7 +98,8 @@ async fn a_thin_encrypted_volume_stays_thin_and_is_not_read_whole() {
 
     // On the node without a replica, the map crosses the network.
     let volume = lab.client(1).unwrap().find_volume("thin").await.unwrap();
-    let far = (1..=3).find(|node| volume.replicas.iter().all(|it| it.node != *node)).unwrap();
+    let far =
+        (1..=3).find(|node| volume.replicas.iter().all(|replica| replica.node != *node)).unwrap();
     sh(&lab, &format!("holdfast volume attach thin --on {far} --frontend nbd --key-file key"));
     let far = lab.local_client(far).unwrap();
     let attachment = async || far.get_attachment(&volume.volume_id).await.unwrap();
@@ -112,8 +113,9 @@ async fn a_thin_encrypted_volume_stays_thin_and_is_not_read_whole() {
     ] {
         let map: Vec<serde_json::Value> =
             serde_json::from_str(&run(program, &arguments).unwrap()).unwrap();
-        let data = map.iter().filter(|it| it["type"] == 0 || it["data"] == true);
-        let data = data.map(|it| [start, "length"].map(|key| it[key].as_u64().unwrap() / MIB));
+        let data = map.iter().filter(|extent| extent["type"] == 0 || extent["data"] == true);
+        let data =
+            data.map(|extent| [start, "length"].map(|key| extent[key].as_u64().unwrap() / MIB));
         assert_eq!(Vec::from_iter(data), [[6, 1], [1024, 1], [2047, 1]], "{program}");
     }
 }

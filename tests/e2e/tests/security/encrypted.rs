@@ -32,8 +32,10 @@ fn refused<T: core::fmt::Debug>(result: anyhow::Result<T>, why: &str) {
 /// Counts the in-memory key files that the fd store of node 1 holds.
 fn kept_keys(lab: &TestLab) -> usize {
     let fd_stores = lab.processes(1, "fd-store").unwrap();
-    let open =
-        fd_stores.iter().flat_map(|it| fs::read_dir(format!("/proc/{}/fd", it.pid))).flatten();
+    let open = fd_stores
+        .iter()
+        .flat_map(|process| fs::read_dir(format!("/proc/{}/fd", process.pid)))
+        .flatten();
     let files = open.flatten().flat_map(|entry| fs::read_link(entry.path()));
     files.filter(|file| file.to_string_lossy().contains("holdfast-key")).count()
 }

@@ -22,8 +22,10 @@ fn walk(directory: &Path, found: &mut Vec<(PathBuf, Metadata)>) {
     let device = directory.metadata().unwrap().dev();
     for entry in fs::read_dir(directory).unwrap().flatten() {
         match entry.metadata() {
-            Ok(it) if it.is_dir() && it.dev() == device => walk(&entry.path(), found),
-            Ok(it) => found.push((entry.path(), it)),
+            Ok(metadata) if metadata.is_dir() && metadata.dev() == device => {
+                walk(&entry.path(), found)
+            }
+            Ok(metadata) => found.push((entry.path(), metadata)),
             Err(_) => {}
         }
     }
@@ -34,7 +36,7 @@ fn all_output(lab: &TestLab, files: &[(PathBuf, Metadata)]) -> String {
     let logs = files
         .iter()
         .map(|(path, _)| path.clone())
-        .filter(|path| path.extension().is_some_and(|it| it == "log"));
+        .filter(|path| path.extension().is_some_and(|extension| extension == "log"));
     let namespaces =
         (1..=lab.nodes).map(|node| lab.layout.namespace(node)).chain([lab.layout.hub()]);
     let processes =

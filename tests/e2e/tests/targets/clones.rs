@@ -92,7 +92,8 @@ async fn encrypted_clones_share_blocks_move_away_and_outlive_their_source() {
         open(&lab, name).await;
         let built = async || {
             let replicas = lab.client(1)?.find_volume(name).await?.replicas;
-            Ok(replicas.len() == count && replicas.iter().any(|it| it.node == 3 && it.in_sync))
+            Ok(replicas.len() == count
+                && replicas.iter().any(|replica| replica.node == 3 && replica.in_sync))
         };
         eventually("the replica on node 3 is built", built).await.unwrap();
         run(&lab, &format!("volume detach {name}"));
@@ -108,7 +109,8 @@ async fn used_without(lab: &Lab, gone: &[u64], names: &[&str], empty: u64) -> u6
     for name in names {
         let has_left = async || {
             let replicas = lab.client(3)?.find_volume(name).await?.replicas;
-            let staying = replicas.iter().filter(|it| it.in_sync && !gone.contains(&it.node));
+            let staying =
+                replicas.iter().filter(|replica| replica.in_sync && !gone.contains(&replica.node));
             Ok(staying.count() == 2)
         };
         eventually(&format!("{name} has left nodes {gone:?}"), has_left).await.unwrap();

@@ -36,7 +36,7 @@ async fn ranges(
         csi.get_metadata_allocated(request)
             .await?
             .into_inner()
-            .map_ok(|it| it.block_metadata)
+            .map_ok(|message| message.block_metadata)
             .try_collect()
             .await?
     } else {
@@ -50,19 +50,26 @@ async fn ranges(
         csi.get_metadata_delta(request)
             .await?
             .into_inner()
-            .map_ok(|it| it.block_metadata)
+            .map_ok(|message| message.block_metadata)
             .try_collect()
             .await?
     };
-    assert!(!messages.is_empty() && messages.iter().all(|it| it.len() <= 2), "{messages:?}");
-    Ok(messages.concat().iter().map(|it| (it.byte_offset >> 20, it.size_bytes >> 20)).collect())
+    assert!(
+        !messages.is_empty() && messages.iter().all(|message| message.len() <= 2),
+        "{messages:?}"
+    );
+    Ok(messages
+        .concat()
+        .iter()
+        .map(|range| (range.byte_offset >> 20, range.size_bytes >> 20))
+        .collect())
 }
 
 /// Waits for the used, shared and exclusive MiB of the volume and of its two snapshots.
 async fn occupies(lab: &Lab, expected: [[u64; 3]; 3]) {
     let mib = |row: &Value| {
         ["used_bytes", "shared_bytes", "exclusive_bytes"]
-            .map(|key| row["space"][key].as_u64().map_or(u64::MAX, |it| it / MIB))
+            .map(|key| row["space"][key].as_u64().map_or(u64::MAX, |bytes| bytes / MIB))
     };
     let matches = async || {
         let rows: Vec<Value> = serde_json::from_str(&holdfast(lab, &["space", "--json"])?)?;

@@ -30,8 +30,11 @@ async fn volumes_spread_and_a_remote_user_gets_a_replica() {
         })
     };
     let (a, b, c) = tokio::try_join!(create("a"), create("b"), create("c")).unwrap();
-    let mut nodes: Vec<_> =
-        [&a, &b, &c].iter().flat_map(|it| &it.replicas).map(|it| it.node).collect();
+    let mut nodes: Vec<_> = [&a, &b, &c]
+        .iter()
+        .flat_map(|volume| &volume.replicas)
+        .map(|replica| replica.node)
+        .collect();
     nodes.sort_unstable();
     assert_eq!(nodes, [1, 1, 2, 2, 3, 3]);
 
@@ -52,7 +55,7 @@ async fn volumes_spread_and_a_remote_user_gets_a_replica() {
     .await
     .unwrap();
 
-    let user = (1..=3).find(|node| a.replicas.iter().all(|it| it.node != *node)).unwrap();
+    let user = (1..=3).find(|node| a.replicas.iter().all(|replica| replica.node != *node)).unwrap();
     let local = lab.local_client(user).unwrap();
     let path = local.attach_volume(&a.volume_id, "").await.unwrap().device;
     let device = OpenOptions::new().write(true).open(&path).unwrap();
@@ -61,7 +64,8 @@ async fn volumes_spread_and_a_remote_user_gets_a_replica() {
     drop(device);
     eventually("a replica has moved to its user", async || {
         let replicas = client.get_volume(&a.volume_id).await?.replicas;
-        Ok(replicas.len() == 2 && replicas.iter().any(|it| it.node == user && it.in_sync))
+        Ok(replicas.len() == 2
+            && replicas.iter().any(|replica| replica.node == user && replica.in_sync))
     })
     .await
     .unwrap();

@@ -87,8 +87,9 @@ async fn reservation_outlasts_its_leader_and_yields_to_a_growing_neighbour() {
     assert_refused(restore(&lab, "second", &source, 3).await, "for other restores");
     let neighbour = Attached::new(&lab, "neighbour", &[3]).await;
     neighbour.write(0..200);
-    let yielded =
-        async || Ok(client.get_volume(&slow).await?.replicas.iter().all(|it| it.node != 3));
+    let yielded = async || {
+        Ok(client.get_volume(&slow).await?.replicas.iter().all(|replica| replica.node != 3))
+    };
     eventually("the incomplete replica is removed", yielded).await.unwrap();
     neighbour.delete(&lab).await;
     lab.set_link(3, Link::default()).unwrap();

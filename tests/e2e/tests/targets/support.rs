@@ -56,7 +56,7 @@ impl Attached {
         let there = async || {
             let replicas = lab.client(1)?.get_volume(&self.id).await?.replicas;
             Ok(replicas.len() == nodes.len()
-                && replicas.iter().all(|it| it.in_sync && nodes.contains(&it.node)))
+                && replicas.iter().all(|replica| replica.in_sync && nodes.contains(&replica.node)))
         };
         eventually(&format!("in sync on {nodes:?}"), there).await.unwrap();
         let engine = lab.local_client(self.node).unwrap();

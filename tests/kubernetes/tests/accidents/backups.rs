@@ -92,7 +92,8 @@ fn waits_because(cluster: &Fixture, cause: &str) {
 #[test]
 fn database_returns_from_a_scheduled_backup() {
     let Some(cluster) = lab("database_returns_from_a_scheduled_backup") else { return };
-    let (cluster, nodes) = (&cluster, cluster.nodes().unwrap());
+    let cluster = &cluster;
+    let nodes = cluster.nodes().unwrap();
     let api = kubectl(cluster, "config view -o jsonpath={.clusters[0].cluster.server}");
     let host = format!("{}:9000", api.rsplit_once(':').unwrap().0.replace("https", "http"));
     let documented = |section| {

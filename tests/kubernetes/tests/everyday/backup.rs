@@ -108,7 +108,7 @@ fn group_snapshot_and_changed_blocks_pass_the_verifier() {
     let members = cluster.get(&["volumesnapshots", "-n", NAME]).unwrap();
     let members = members["items"].as_array().unwrap();
     assert_eq!(members.len(), 2);
-    let of_data = |it: &&Value| it["spec"]["source"]["persistentVolumeClaimName"] == "data";
+    let of_data = |object: &&Value| object["spec"]["source"]["persistentVolumeClaimName"] == "data";
     let full = members.iter().find(of_data).unwrap()["metadata"]["name"].as_str().unwrap();
     verify(full, "").unwrap();
 

@@ -35,7 +35,10 @@ fn secret_unlocks_encrypted_volume_and_can_be_rotated() {
     let node = cluster.nodes().unwrap().remove(0);
     let until = |field: &str, expected: serde_json::Value| {
         let check = || {
-            cluster.holdfast(&node, &["volume", "get", &id]).ok().filter(|it| it[field] == expected)
+            cluster
+                .holdfast(&node, &["volume", "get", &id])
+                .ok()
+                .filter(|volume| volume[field] == expected)
         };
         poll(TIMEOUT, check).unwrap_or_else(|| panic!("{field} does not become {expected}"));
     };
@@ -45,7 +48,7 @@ fn secret_unlocks_encrypted_volume_and_can_be_rotated() {
     namespace.apply(&secret("passphrase: the second passphrase")).unwrap();
     kubectl("scale deployment/web --replicas=1").unwrap();
     let events = poll(TIMEOUT, || {
-        kubectl("get events").ok().filter(|it| it.contains("passphrase is wrong"))
+        kubectl("get events").ok().filter(|events| events.contains("passphrase is wrong"))
     });
     assert!(!events.expect("an Event explains why the pod waits").contains("second passphrase"));
 

@@ -100,7 +100,7 @@ fn snapshot_under_load_is_restored_and_volume_in_use_is_cloned() {
     let nodes = cluster.nodes().unwrap();
     let gone = poll(TIMEOUT, || {
         let left = cluster.holdfast(&nodes[0], &["snapshot", "list"]).ok()?;
-        left.as_array()?.iter().all(|it| it["volume_id"] != source.as_str()).then_some(())
+        left.as_array()?.iter().all(|row| row["volume_id"] != source.as_str()).then_some(())
     });
     gone.expect("the snapshot is deleted on the nodes as well");
 }

@@ -39,7 +39,8 @@ fn all(cluster: &Fixture, mode: &str, condition: impl Fn(&Value) -> bool) -> Val
     let found = poll(TIMEOUT, || {
         let tls =
             cluster.holdfast(&node, &["--timeout", "5", "cluster", "status"]).ok()?["tls"].take();
-        let all = tls.as_object()?.values().all(|it| it["mode"] == mode && condition(it));
+        let all =
+            tls.as_object()?.values().all(|status| status["mode"] == mode && condition(status));
         all.then(|| tls[&node].clone())
     });
     println!("after {:.0} s: {found:?}", now() - begun);

@@ -61,8 +61,10 @@ fn status_guides_the_installation(lab: &Lab) {
     lab.run(&helm(&format!("--set kubeletDirectory={KUBELET},directory={DIRECTORY}")));
     lab.ready(3);
 
-    poll(TIMEOUT, || members(lab).iter().all(|it| it["raft_role"] == "voter").then_some(()))
-        .unwrap();
+    poll(TIMEOUT, || {
+        members(lab).iter().all(|member| member["raft_role"] == "voter").then_some(())
+    })
+    .unwrap();
     for member in members(lab) {
         assert!(member["data_address"].as_str().unwrap().starts_with("[fd00:20::"), "{member}");
         assert_eq!(member["pools"][0].is_null(), member["name"] == "n3", "{member}");

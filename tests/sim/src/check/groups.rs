@@ -40,10 +40,10 @@ impl Groups {
 
     /// Checks the new groups of several volumes, and returns their number.
     pub(super) fn check(&mut self, state: &State) -> Result<u64, String> {
-        let groups = state.snapshots.values().filter_map(|it| it.group.as_ref());
+        let groups = state.snapshots.values().filter_map(|snapshot| snapshot.group.as_ref());
         let mut count = 0;
-        for group in groups.filter(|it| it.members > 1 && self.checked.insert(it.id)) {
-            let members = || state.group_members(group.id).map(|it| &it.snapshot);
+        for group in groups.filter(|group| group.members > 1 && self.checked.insert(group.id)) {
+            let members = || state.group_members(group.id).map(|member| &member.snapshot);
             let newest = members().filter_map(|id| self.newest.get(id)).max();
             let limit = members().filter_map(|id| self.limits.get(id)).min();
             if let Some((newest, _)) = newest.zip(limit).filter(|(newest, limit)| newest > limit) {

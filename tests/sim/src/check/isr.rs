@@ -56,7 +56,7 @@ impl World {
         if metadata::generation::of(state.applied) < self.checks.recovery.generation() {
             // Former members may delete replicas that the recovered cluster still lists.
             let replicas = state.volumes.values().flat_map(|record| record.replicas.values());
-            for replica in replicas.filter(|it| it.state == ReplicaState::Deleting) {
+            for replica in replicas.filter(|replica| replica.state == ReplicaState::Deleting) {
                 self.checks.isr.pool_swapped(replica.replica);
             }
         }
@@ -217,8 +217,10 @@ impl World {
         let mut kept = false;
         let mut lost = false;
         let intact: BTreeSet<ReplicaId> = if activated {
-            let resumes =
-                record.attachment.instance().is_some_and(|it| self.is_resuming(volume, it));
+            let resumes = record
+                .attachment
+                .instance()
+                .is_some_and(|instance| self.is_resuming(volume, instance));
             self.checks.blocks[volume].settle(resumes);
             self.checks.blocks[volume].activated(record.epoch);
             if all_lost {

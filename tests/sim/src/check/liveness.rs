@@ -34,7 +34,8 @@ impl World {
 
     /// Whether an outage of this disk has begun.
     fn has_died(&self, at: DiskId) -> bool {
-        let mut begun = self.plan.faults.iter().enumerate().filter(|(_, it)| it.at <= self.now);
+        let mut begun =
+            self.plan.faults.iter().enumerate().filter(|(_, fault)| fault.at <= self.now);
         begun.any(|(number, fault)| {
             fault.kind == Kind::DiskOutage { node: Some(at.node) }
                 && self.disk_of_fault(at.node, number) == at
@@ -50,7 +51,7 @@ impl World {
         replicas: &[ReplicaId],
     ) {
         let Some(state) = self.committed_state() else { return };
-        let Some(record) = state.volumes.get(&volume).filter(|it| it.epoch == epoch) else {
+        let Some(record) = state.volumes.get(&volume).filter(|record| record.epoch == epoch) else {
             return;
         };
         let since = self.now.saturating_sub(AFTERMATH);
@@ -63,7 +64,10 @@ impl World {
             } else {
                 // A replica is found at fault only once the others answer, and leaves only once Raft does.
                 let delayed = self.nodes[n].unanswered >= since
-                    || record.replicas.values().any(|it| self.was_hindered(index(it.node), since));
+                    || record
+                        .replicas
+                        .values()
+                        .any(|replica| self.was_hindered(index(replica.node), since));
                 delayed
                     || self.nodes[at].started >= since
                     || self.was_impaired(at, since)
@@ -93,12 +97,15 @@ impl World {
     /// Called periodically for the engine of `volume` on node `n`.
     pub(crate) fn check_pause(&mut self, n: usize, volume: VolumeId) {
         let process = self.nodes[n].process.as_ref().filter(|_| self.plan.theme == Theme::Hiccups);
-        let Some(attached) = process.and_then(|it| it.data.volumes.get(&volume)) else { return };
-        let status = attached.engine.status();
-        let Some(pause) = status.pause.filter(|it| it.waited > LONGEST_SINGLE_STALL) else {
+        let Some(attached) = process.and_then(|process| process.data.volumes.get(&volume)) else {
             return;
         };
-        let in_sync = status.members.iter().filter(|it| it.role == engine::MemberRole::InSync);
+        let status = attached.engine.status();
+        let Some(pause) = status.pause.filter(|pause| pause.waited > LONGEST_SINGLE_STALL) else {
+            return;
+        };
+        let in_sync =
+            status.members.iter().filter(|member| member.role == engine::MemberRole::InSync);
         if in_sync.count() > 1 && (0..self.nodes.len()).any(|at| self.stalled_alone(at, self.now)) {
             self.violation(format!(
                 "liveness: node {} waits for a single stalled disk: {pause:?}",

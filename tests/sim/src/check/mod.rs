@@ -52,7 +52,8 @@ impl Checks {
     /// client sees. It is taken at its word: all acknowledged writes must then be durable.
     pub fn engine_is_flushed(&mut self, volume: VolumeId, epoch: Epoch) {
         let blocks = self.volume(volume).map(|index| &mut self.blocks[index]);
-        if let Some(blocks) = blocks.filter(|it| it.newest() == epoch && it.lost_unflushed_writes())
+        if let Some(blocks) =
+            blocks.filter(|blocks| blocks.newest() == epoch && blocks.lost_unflushed_writes())
         {
             blocks.closed();
         }

@@ -110,7 +110,11 @@ impl World {
         };
         let mut daemons = self.nodes.iter().filter_map(|node| node.process.as_ref());
         let served = daemons.any(|daemon| {
-            daemon.data.volumes.get(&record.volume).is_some_and(|it| it.engine.is_active())
+            daemon
+                .data
+                .volumes
+                .get(&record.volume)
+                .is_some_and(|attached| attached.engine.is_active())
         });
         if state.has_live_replica(record)
             || served

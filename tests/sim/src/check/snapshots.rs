@@ -59,7 +59,7 @@ impl World {
                     None => Ok(crate::content::Content::Whole(0)),
                     Some(buf) => parse(buf.as_slice(), volume as u32, *block),
                 };
-                newest = found.iter().flat_map(|it| it.sectors()).fold(newest, u64::max);
+                newest = found.iter().flat_map(|content| content.sectors()).fold(newest, u64::max);
                 let result = found.and_then(|found| self.checks.blocks[volume].held(*block, found));
                 if let Err(text) = result {
                     return self.violation(format!(
@@ -127,7 +127,9 @@ impl World {
             let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { continue };
             let blocks: Vec<(u32, Option<Buf>)> =
                 taken.blocks.iter().map(|(block, held)| (*block, held.clone())).collect();
-            for replica in in_sync.into_iter().filter(|it| it.state == ReplicaState::Ready) {
+            for replica in
+                in_sync.into_iter().filter(|replica| replica.state == ReplicaState::Ready)
+            {
                 for (block, expected) in &blocks {
                     let offset = u64::from(*block) * types::BLOCK;
                     let Some(held) = self.peek(replica.replica, replica.node, offset) else {
@@ -154,8 +156,9 @@ impl World {
     pub(super) fn follow_revert(&mut self, volume: usize, record: &Volume) {
         let known = &mut self.checks.snapshots;
         let blocks = &mut self.checks.blocks[volume];
-        let Some(revert) =
-            record.revert.filter(|it| known.reverts.insert(record.volume, *it) != Some(*it))
+        let Some(revert) = record
+            .revert
+            .filter(|revert| known.reverts.insert(record.volume, *revert) != Some(*revert))
         else {
             return;
         };
@@ -179,7 +182,7 @@ impl World {
     pub(crate) fn check_leaks(&mut self) {
         let leaks = |store: &store::Store| {
             let stats = store.stats();
-            let owned = store.replicas().iter().map(|it| it.allocated).sum::<u64>();
+            let owned = store.replicas().iter().map(|replica| replica.allocated).sum::<u64>();
             let others = (stats.redirect_extents + stats.bad_extents) * stats.extent_size;
             (stats.free + owned + others < stats.capacity).then_some(stats)
         };

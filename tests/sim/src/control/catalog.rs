@@ -23,7 +23,9 @@ impl World {
         }
         let stored = self.catalog(at);
         let owner = metadata::Location { node: self.nodes[at.node].id, pool: store.stats().pool };
-        self.checks.recovery.found_catalog(at, stored.as_ref().map_or(0, |it| it.applied));
+        self.checks
+            .recovery
+            .found_catalog(at, stored.as_ref().map_or(0, |catalog| catalog.applied));
         match update(state, owner, stored.as_ref(), &store.replicas()) {
             Update::Current => {
                 if let Some(pool) = self.pool_mut(at) {

@@ -26,7 +26,7 @@ impl World {
         let Some(leader) = self.leader() else { return };
         let mut volumes = self.checks.volumes.clone();
         volumes.retain(|id| {
-            let attachment = state.volumes.get(id).map(|it| it.attachment);
+            let attachment = state.volumes.get(id).map(|record| record.attachment);
             matches!(attachment, Some(Attachment::Attached { .. }))
                 && state.snapshots_of(*id).count() < MAX_SNAPSHOTS
         });
@@ -64,8 +64,8 @@ impl World {
         snapshot: SnapshotId,
         barrier: Barrier,
     ) {
-        let mut groups = self.leading(n).into_iter().flat_map(|it| &mut it.groups);
-        let Some(group) = groups.find(|it| it.members.contains(&snapshot)) else {
+        let mut groups = self.leading(n).into_iter().flat_map(|leading| &mut leading.groups);
+        let Some(group) = groups.find(|group| group.members.contains(&snapshot)) else {
             return self.call_node(n, from, Call::LeaveBarrier { snapshot, passed: None });
         };
         group.nodes.insert(snapshot, from);
@@ -92,7 +92,9 @@ impl World {
         passed: Option<Barrier>,
     ) {
         let Some(data) = self.data_mut(n) else { return };
-        let Some(&job) = data.snapshots.values().find(|it| it.snapshot == snapshot) else { return };
+        let Some(&job) = data.snapshots.values().find(|job| job.snapshot == snapshot) else {
+            return;
+        };
         let input = match passed {
             Some(barrier) => Input::PassBarrier { snapshot, barrier },
             None => Input::AbortSnapshot { snapshot, reason: "the group has ended".into() },
@@ -107,11 +109,11 @@ impl World {
         let state = self.state(n);
         let (Some(state), Some(leading)) = (state, self.leading(n)) else { return };
         let ready = |id: &SnapshotId| {
-            state.snapshots.get(id).is_some_and(|it| it.state == SnapshotState::Ready)
+            state.snapshots.get(id).is_some_and(|snapshot| snapshot.state == SnapshotState::Ready)
         };
         let complete: Vec<_> =
-            leading.groups.extract_if(.., |it| it.members.iter().all(ready)).collect();
-        leading.groups.retain(|it| it.until > now);
+            leading.groups.extract_if(.., |group| group.members.iter().all(ready)).collect();
+        leading.groups.retain(|group| group.until > now);
         for PendingGroup { members, .. } in complete {
             let group = GroupSnapshotId(Uuid::from_u128(self.rng.id()));
             self.group_step();

@@ -54,7 +54,9 @@ impl World {
     pub(super) fn rejoin_when_suspended(&mut self, n: usize) {
         let Some(reason) = self.suspension(n) else { return };
         let Some(info) = self.node_info(n) else { return };
-        let Some(number) = self.control(n).map(|it| it.rejoin.begin(&mut it.requests)) else {
+        let Some(number) =
+            self.control(n).map(|control| control.rejoin.begin(&mut control.requests))
+        else {
             return;
         };
         let request = Rejoin {
@@ -77,7 +79,8 @@ impl World {
         Rejoin { from, info, term, rolled_back, generation }: Rejoin,
     ) {
         let Some(process) = &self.nodes[n].process else { return };
-        let Some(leading) = process.control.leading.as_ref().filter(|it| it.current) else {
+        let Some(leading) = process.control.leading.as_ref().filter(|leading| leading.current)
+        else {
             return;
         };
         let state = process.meta.state();
@@ -94,7 +97,7 @@ impl World {
             let rejoin = Command::Rejoin {
                 node,
                 rolled_back,
-                boots: info.pools.iter().map(|it| it.boot).collect(),
+                boots: info.pools.iter().map(|pool| pool.boot).collect(),
             };
             self.propose(n, rejoin, COMMAND_TIMEOUT, After::Admit(from));
         } else if let Some(ticket) = self.operator_ticket(n) {
@@ -112,7 +115,7 @@ impl World {
     }
 
     fn lineage(&self, n: usize) -> Lineage {
-        self.inventory(n).map(|it| it.lineage().clone()).unwrap_or_default()
+        self.inventory(n).map(|inventory| inventory.lineage().clone()).unwrap_or_default()
     }
 
     fn inventory(&self, n: usize) -> Option<Inventory> {
@@ -125,7 +128,10 @@ impl World {
             suspended: status.suspended.is_some(),
             state: State::clone(process.meta.state()),
             catalogs: self.disks(n).filter_map(catalog).collect(),
-            replicas: self.nodes[n].stores().map(|it| (it.stats().pool, it.replicas())).collect(),
+            replicas: self.nodes[n]
+                .stores()
+                .map(|store| (store.stats().pool, store.replicas()))
+                .collect(),
         })
     }
 

@@ -16,9 +16,10 @@ impl World {
     /// an existing one stands in for that of the present data.
     pub(crate) fn request_revert(&mut self, state: &State, record: &Volume) {
         let Volume { volume, last_written, .. } = *record;
-        let ready =
-            state.snapshots_of(volume).filter(|it| it.state == SnapshotState::Ready && !it.hidden);
-        let ready: Vec<_> = ready.map(|it| it.snapshot).collect();
+        let ready = state
+            .snapshots_of(volume)
+            .filter(|record| record.state == SnapshotState::Ready && !record.hidden);
+        let ready: Vec<_> = ready.map(|record| record.snapshot).collect();
         let (Some(leader), Some(to), Some(undo)) =
             (self.leader(), self.rng.pick(&ready), self.rng.pick(&ready))
         else {

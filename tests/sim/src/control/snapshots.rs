@@ -147,7 +147,7 @@ impl World {
         let Some(state) = self.state(n) else { return };
         let record = state.volumes.get(&volume);
         let Some(at) = record.and_then(|record| snapshot_node(&state, record)) else { return };
-        let grouped = state.snapshots.get(&snapshot).is_some_and(|it| it.hidden);
+        let grouped = state.snapshots.get(&snapshot).is_some_and(|record| record.hidden);
         let coordinator = grouped.then_some(self.nodes[n].id);
         self.call_node(n, at, Call::TakeSnapshot { volume, snapshot, coordinator });
     }
@@ -195,7 +195,7 @@ impl World {
 
 /// The command that deletes `snapshot`, with its group if it has one.
 fn deletion(state: &metadata::State, snapshot: SnapshotId) -> Command {
-    match state.snapshots.get(&snapshot).and_then(|it| it.group.as_ref()) {
+    match state.snapshots.get(&snapshot).and_then(|record| record.group.as_ref()) {
         Some(group) => Command::DeleteGroup { group: group.id },
         None => Command::DeleteSnapshot { snapshot },
     }

@@ -60,9 +60,9 @@ impl RaftDisk {
         if kept.snapshot.index == 0 {
             kept.snapshot = log.snapshot.clone();
         }
-        let next = kept.entries.last().map_or(kept.snapshot.index, |it| it.index) + 1;
-        let new = log.entries.iter().skip_while(|it| it.index != next);
-        kept.entries.extend(new.take_while(|it| it.index <= applied).cloned());
+        let next = kept.entries.last().map_or(kept.snapshot.index, |entry| entry.index) + 1;
+        let new = log.entries.iter().skip_while(|entry| entry.index != next);
+        kept.entries.extend(new.take_while(|entry| entry.index <= applied).cloned());
     }
 
     /// Goes back to `image`.
@@ -73,7 +73,8 @@ impl RaftDisk {
     /// The index of the last entry, or else of the snapshot.
     #[must_use]
     pub fn last_index(&self) -> u64 {
-        let last = |log: &LogContents| log.entries.last().map_or(log.snapshot.index, |it| it.index);
+        let last =
+            |log: &LogContents| log.entries.last().map_or(log.snapshot.index, |entry| entry.index);
         self.0.borrow().log.as_ref().map_or(0, last)
     }
 

@@ -7,7 +7,7 @@ use crate::down::down_one;
 use crate::lifetime::{absolute, cleaned, finish, guard, known, termination_signal};
 use crate::machine::relay;
 use crate::state::State;
-use crate::{conditions, disk, down, idle, kubernetes, ledger, net, page, soak, witness};
+use crate::{canary, conditions, disk, down, idle, kubernetes, ledger, net, page, soak};
 use anyhow::{Context as _, Result, bail};
 use std::path::{Path, PathBuf};
 
@@ -192,11 +192,11 @@ enum Command {
     /// Delay the frames that a node sends.
     #[command(hide = true)]
     DelayLine(net::delay::Arguments),
-    /// Run one of the demo's I/O witnesses on the node that is cut off.
+    /// Run one of the demo's I/O canaries on the node that is cut off.
     #[command(hide = true)]
-    Witness {
+    Canary {
         #[command(subcommand)]
-        witness: witness::Witness,
+        canary: canary::Canary,
     },
 }
 
@@ -258,7 +258,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         Command::ServeDisk(arguments) => {
             tokio::task::spawn_blocking(move || disk::server::run(&arguments)).await?
         }
-        Command::Witness { witness } => witness::run(witness).await,
+        Command::Canary { canary } => canary::run(canary).await,
     }
 }
 

@@ -20,6 +20,7 @@ macro_rules! say {
 }
 
 pub mod ca;
+pub mod canary;
 pub mod clock;
 pub mod cluster;
 pub mod command;
@@ -48,7 +49,6 @@ pub mod runbook;
 pub mod soak;
 pub mod state;
 pub mod wall_clock;
-pub mod witness;
 
 pub use cluster::{Lab, Plan};
 pub use guard::Guard;

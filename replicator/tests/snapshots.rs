@@ -204,7 +204,7 @@ async fn returning_replica_gets_the_snapshots_that_it_missed() {
     let id = volume.volume_id.as_str();
     let other = volume.replicas.iter().map(|r| r.node).find(|node| *node != 1).unwrap();
     let index = usize::try_from(other).unwrap();
-    let witness = cluster.client(5 - index);
+    let third_node = cluster.client(5 - index);
     let disk = attach(&one, &volume).await;
     disk.write(0, 1, 4 << 20).await.unwrap();
     let first = one.create_snapshot("first", id).await.unwrap();
@@ -252,10 +252,10 @@ async fn returning_replica_gets_the_snapshots_that_it_missed() {
             ..restored(&format!("r{number}"), snapshot)
         };
         let volume = until("it is restored from the remaining replica", async || {
-            witness.create_volume(request.clone()).await.ok()
+            third_node.create_volume(request.clone()).await.ok()
         })
         .await;
-        assert!(holds(&witness, &volume).await == *wanted, "{}", snapshot.name);
+        assert!(holds(&third_node, &volume).await == *wanted, "{}", snapshot.name);
     }
 }
 

@@ -6,11 +6,11 @@ use super::report::Report;
 use super::setup::{Clients, Demo};
 use super::timeline::{Healed, LOAD_TIME_AFTER_RESYNC, Timeline, shares};
 use super::wait::{LEDGER_CLIENTS, STEP_TIMEOUT};
+use crate::canary::CanaryLog;
 use crate::clock::{self, seconds_between};
 use crate::ledger::{self, Files};
 use crate::postgres::Postgres;
 use crate::process::{EXIT_TIMEOUT, ProcessId, wait_until};
-use crate::witness::WitnessLog;
 use anyhow::{Context as _, Result, ensure};
 use client::api::CompareReplicasResponse;
 use nix::sys::signal::Signal;
@@ -110,7 +110,7 @@ impl Demo {
             stop_ledger(ledger)?;
         }
         self.check_database(&postgres, report, progress).await?;
-        read_witnesses(&self.witnesses, timeline, report)?;
+        read_canaries(&self.canaries, timeline, report)?;
         progress.check(
             report.old_epoch_acks == 0,
             "no I/O of the stale pod succeeded after its node was reconnected",
@@ -162,17 +162,17 @@ pub(crate) async fn count(
     Ok(())
 }
 
-/// Waits until both witnesses on the cut node have received an I/O error, and records when. Call
+/// Waits until both canaries on the cut node have received an I/O error, and records when. Call
 /// this after reconnecting the node: its I/O waits until it learns of the fence (R4).
 pub(crate) async fn check_cut_node(
-    witnesses: &Path,
+    canaries: &Path,
     timeline: &Timeline,
     report: &mut Report,
     progress: &Progress,
 ) -> Result<()> {
     let end = clock::now().after(STEP_TIMEOUT);
     let first_error = |name: &str| -> Result<f64> {
-        let log = WitnessLog::read(&witnesses.join(name))?;
+        let log = CanaryLog::read(&canaries.join(name))?;
         let error = log.first_error_after(timeline.cut);
         Ok(error.map_or(0.0, |(at, _)| seconds_between(timeline.cut, *at)))
     };
@@ -186,7 +186,7 @@ pub(crate) async fn check_cut_node(
         }
         sleep(Duration::from_millis(100)).await;
     }
-    read_witnesses(witnesses, timeline, report)?;
+    read_canaries(canaries, timeline, report)?;
     progress.check(
         report.old_epoch_acks == 0,
         &format!(
@@ -206,16 +206,16 @@ pub(crate) async fn check_cut_node(
 }
 
 /// Records the last I/O that succeeded on the cut node, and counts any that succeeded too late.
-pub(crate) fn read_witnesses(
-    witnesses: &Path,
+pub(crate) fn read_canaries(
+    canaries: &Path,
     timeline: &Timeline,
     report: &mut Report,
 ) -> Result<()> {
-    let commits = WitnessLog::read(&witnesses.join("commit"))?;
-    let reads = WitnessLog::read(&witnesses.join("read"))?;
+    let commits = CanaryLog::read(&canaries.join("commit"))?;
+    let reads = CanaryLog::read(&canaries.join("read"))?;
     for (name, log) in [("commit", &commits), ("read", &reads)] {
         let before = log.successes.iter().any(|at| *at < timeline.cut);
-        ensure!(before, "the {name} witness never succeeded before the cut, so it proves nothing");
+        ensure!(before, "the {name} canary never succeeded before the cut, so it proves nothing");
     }
     // A commit needs both replicas, so none can succeed after the fence. A read may be served under
     // its lease until the seal, which waits for the lease to expire (R3, R8).

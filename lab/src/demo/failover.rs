@@ -100,12 +100,12 @@ impl Demo {
             let volume = volume.clone();
             async move { wait_for_sync(&client, &volume, at).await }
         });
-        check_cut_node(&self.witnesses, timeline, report, progress).await?;
+        check_cut_node(&self.canaries, timeline, report, progress).await?;
         // The stale pod keeps running for a while, as on Kubernetes. None of its I/O may succeed.
         sleep(STALE_POD_LIFETIME).await;
-        kill_all(&clients.witnesses, EXIT_TIMEOUT)
-            .context("a witness is stuck on the failed device")?;
-        clients.witnesses.clear();
+        kill_all(&clients.canaries, EXIT_TIMEOUT)
+            .context("a canary is stuck on the failed device")?;
+        clients.canaries.clear();
         stale.kill().context("the stale PostgreSQL is stuck on the failed device")?;
         let took = self.kubelet.unmount(self.first, &self.volume, STEP_TIMEOUT).await?;
         report.stale_mount_removed_seconds = took.as_secs_f64();

@@ -1,8 +1,9 @@
-//! Sets up the demo before the cut: the volume, PostgreSQL, its load and the witnesses.
+//! Sets up the demo before the cut: the volume, PostgreSQL, its load and the canaries.
 
 use super::load::Load;
 use super::progress::Progress;
 use super::wait::{LEDGER_CLIENTS, STEP_TIMEOUT, wait_for_clients};
+use crate::canary;
 use crate::cluster::{Lab, Plan};
 use crate::daemons::{HOLDFAST_LAB, spawn};
 use crate::kubelet::{Claim, Kubelet};
@@ -10,7 +11,6 @@ use crate::layout::POSTGRES_PORT;
 use crate::ledger::{self, Files};
 use crate::postgres::Postgres;
 use crate::process::ProcessId;
-use crate::witness;
 use anyhow::{Result, ensure};
 use proto::csi::Volume;
 use std::collections::HashMap;
@@ -45,7 +45,7 @@ pub(super) struct Demo {
     /// The node that PostgreSQL moves to.
     pub(super) second: u64,
     pub(super) ledger: Files,
-    pub(super) witnesses: PathBuf,
+    pub(super) canaries: PathBuf,
     pub(super) load_dir: PathBuf,
     pub(super) out: PathBuf,
 }
@@ -77,7 +77,7 @@ impl Demo {
         fill.args(["--initialize", "--scale=10", "--quiet"]);
         crate::exec::run_async(fill).await?;
         let client = postgres.connect().await?;
-        client.batch_execute(&format!("{}; {};", ledger::TABLE, witness::TABLE)).await?;
+        client.batch_execute(&format!("{}; {};", ledger::TABLE, canary::TABLE)).await?;
         progress.detail("pgbench -i -s 10: 1,000,000 accounts");
         Ok(postgres)
     }
@@ -99,19 +99,19 @@ impl Demo {
         clients.ledger = Some(self.spawn_client(&layout.hub(), &ledger.concat(), "ledger")?);
         let namespace = layout.namespace(self.first);
         let commit = [
-            args(&["witness", "commit", "--socket-dir"]),
+            args(&["canary", "commit", "--socket-dir"]),
             vec![postgres.socket_dir().into(), "--journal".into()],
-            vec![self.witnesses.join("commit").into()],
+            vec![self.canaries.join("commit").into()],
         ];
         let read = [
-            args(&["witness", "read", "--device"]),
-            vec![device.into(), "--journal".into(), self.witnesses.join("read").into()],
+            args(&["canary", "read", "--device"]),
+            vec![device.into(), "--journal".into(), self.canaries.join("read").into()],
         ];
         for (name, arguments) in [("commit", commit.concat()), ("read", read.concat())] {
-            clients.witnesses.push(self.spawn_client(&namespace, &arguments, name)?);
+            clients.canaries.push(self.spawn_client(&namespace, &arguments, name)?);
         }
         let server = (layout.address(self.first), POSTGRES_PORT).into();
-        wait_for_clients(&self.ledger, server, &self.witnesses).await?;
+        wait_for_clients(&self.ledger, server, &self.canaries).await?;
         self.load(self.first, "first")
     }
 
@@ -129,7 +129,7 @@ impl Demo {
         name: &str,
     ) -> Result<ProcessId> {
         let program = self.lab.programs.join(HOLDFAST_LAB);
-        spawn(namespace, &program, arguments, &self.witnesses.join(format!("{name}.log")))
+        spawn(namespace, &program, arguments, &self.canaries.join(format!("{name}.log")))
     }
 }
 
@@ -137,7 +137,7 @@ impl Demo {
 #[derive(Default)]
 pub(super) struct Clients {
     pub(super) ledger: Option<ProcessId>,
-    pub(super) witnesses: Vec<ProcessId>,
+    pub(super) canaries: Vec<ProcessId>,
 }
 
 pub(super) async fn create_demo(lab: Lab, options: &Options, progress: &Progress) -> Result<Demo> {
@@ -166,12 +166,12 @@ pub(super) async fn create_demo(lab: Lab, options: &Options, progress: &Progress
         first: nodes[0],
         second: nodes[1],
         ledger: Files::new(&dir.join("ledger")),
-        witnesses: dir.join("witness"),
+        canaries: dir.join("canary"),
         load_dir: dir.join("load"),
         out: options.out.clone(),
         lab,
     };
-    for subdir in [dir.join("ledger"), demo.witnesses.clone(), demo.load_dir.clone()] {
+    for subdir in [dir.join("ledger"), demo.canaries.clone(), demo.load_dir.clone()] {
         fs::create_dir_all(&subdir)?;
     }
     // pgbench writes its log as user postgres.

@@ -1,8 +1,8 @@
 //! Waits for the demo's clients to make progress, by polling their journals.
 
+use crate::canary::CanaryLog;
 use crate::journal;
 use crate::ledger::{self, Files};
-use crate::witness::WitnessLog;
 use anyhow::{Result, bail};
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,17 +16,17 @@ pub(super) const LEDGER_CLIENTS: u32 = 2;
 pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Waits until the ledger client has committed on `target`, and both witnesses, whose journals are
-/// in `witnesses`, have succeeded once. A cut before that would prove nothing.
+/// Waits until the ledger client has committed on `target`, and both canaries, whose journals are
+/// in `canaries`, have succeeded once. A cut before that would prove nothing.
 pub(crate) async fn wait_for_clients(
     ledger: &Files,
     target: SocketAddr,
-    witnesses: &Path,
+    canaries: &Path,
 ) -> Result<()> {
     wait_for_commit(ledger, target).await?;
     for name in ["commit", "read"] {
-        let find = || Ok(WitnessLog::read(&witnesses.join(name))?.successes.first().copied());
-        poll(&format!("a successful {name} by the witness"), find).await?;
+        let find = || Ok(CanaryLog::read(&canaries.join(name))?.successes.first().copied());
+        poll(&format!("a successful {name} by the canary"), find).await?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::cluster::{KUBECTL_TIMEOUT, number};
 use super::objects::SYSTEM;
 use crate::clock::{self, seconds_between};
 use crate::daemons::{HOLDFAST_LAB, spawn};
-use crate::demo::checks::{check_cut_node, count, read_witnesses, record_comparison, stop_ledger};
+use crate::demo::checks::{check_cut_node, count, read_canaries, record_comparison, stop_ledger};
 use crate::demo::events::Watcher;
 use crate::demo::failover::{STALE_POD_LIFETIME, record_resync, wait_for_sync};
 use crate::demo::load::Load;
@@ -22,7 +22,7 @@ use crate::exec::run_with_input;
 use crate::layout::{Layout, POSTGRES_PORT};
 use crate::ledger::{self, Files};
 use crate::process::{EXIT_TIMEOUT, ProcessId, kill_all, wait_until};
-use crate::{postgres, witness};
+use crate::{canary, postgres};
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use client::api::{CompareReplicasResponse, EventKind};
@@ -59,7 +59,7 @@ struct Pod {
 
 struct Demo<'a> {
     cluster: &'a Cluster,
-    /// The path of `holdfast-lab`, which runs the ledger client and the witnesses.
+    /// The path of `holdfast-lab`, which runs the ledger client and the canaries.
     program: PathBuf,
     dir: PathBuf,
     pub(crate) ledger: Files,
@@ -98,8 +98,8 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
         sleep(rest).await;
     }
     let device = first.get_attachment(&demo.volume.1).await?.device;
-    let (ledger, witnesses) = demo.start_clients(&pod, &device)?;
-    let _clients = Clients(witnesses.iter().copied().chain([ledger]).collect());
+    let (ledger, canaries) = demo.start_clients(&pod, &device)?;
+    let _clients = Clients(canaries.iter().copied().chain([ledger]).collect());
     wait_for_clients(&demo.ledger, pod.server, &demo.dir).await?;
     let hub = cluster.layout.hub();
     let load = Load::start(&hub, pod.server, CLIENTS, &demo.dir, "first")?;
@@ -155,7 +155,7 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     // kubelet kills the stale pod. Its clients keep running until then, and their I/O must fail.
     let gone = async {
         check_cut_node(&demo.dir, &timeline, &mut report, &progress).await?;
-        demo.wait_until_unmounted(pod.node, &witnesses).await
+        demo.wait_until_unmounted(pod.node, &canaries).await
     };
     let client = cluster.replicator(next.node)?;
     let (gone, healed) = tokio::try_join!(gone, wait_for_sync(&client, &demo.volume.1, at))?;
@@ -172,7 +172,7 @@ pub(super) async fn run(cluster: &Cluster, out: &Path) -> Result<Report> {
     load.stop(&demo.connect(&next).await?).await?;
     stop_ledger(ledger)?;
     count(&demo.connect(&next).await?, &demo.ledger, &mut report, &progress).await?;
-    read_witnesses(&demo.dir, &timeline, &mut report)?;
+    read_canaries(&demo.dir, &timeline, &mut report)?;
     let check = [
         "exec",
         POD,
@@ -320,8 +320,8 @@ impl<'a> Demo<'a> {
         // The 1 GiB volume holds both tables and WAL; the default WAL size of 1 GB would fill it.
         client.execute("alter system set max_wal_size = '256MB'", &[]).await?;
         client.execute("select pg_reload_conf()", &[]).await?;
-        client.batch_execute("drop table if exists ledger, witness").await?;
-        client.batch_execute(&format!("{}; {};", ledger::TABLE, witness::TABLE)).await?;
+        client.batch_execute("drop table if exists ledger, canary").await?;
+        client.batch_execute(&format!("{}; {};", ledger::TABLE, canary::TABLE)).await?;
         let fill = [
             "exec",
             POD,
@@ -336,7 +336,7 @@ impl<'a> Demo<'a> {
         self.cluster.kubectl(&fill).map(drop)
     }
 
-    /// Starts the ledger client, and the witnesses on the node that will be cut off.
+    /// Starts the ledger client, and the canaries on the node that will be cut off.
     fn start_clients(&self, pod: &Pod, device: &str) -> Result<(ProcessId, Vec<ProcessId>)> {
         self.ledger.set_target(pod.server)?;
         let start = |namespace: &str, name: &str, args: &[&str]| {
@@ -348,8 +348,8 @@ impl<'a> Demo<'a> {
         let at = |name: &str| self.dir.join(name).display().to_string();
         let ledger = start(&hub, "ledger", &["ledger", "--clients", "2", "--dir", &at("")])?;
         let socket = self.socket_dir(pod)?.display().to_string();
-        let commit = ["witness", "commit", "--socket-dir", &socket, "--journal", &at("commit")];
-        let read = ["witness", "read", "--device", device, "--journal", &at("read")];
+        let commit = ["canary", "commit", "--socket-dir", &socket, "--journal", &at("commit")];
+        let read = ["canary", "read", "--device", device, "--journal", &at("read")];
         Ok((ledger, vec![start(&node, "commit", &commit)?, start(&node, "read", &read)?]))
     }
 
@@ -398,11 +398,11 @@ impl<'a> Demo<'a> {
         }))
     }
 
-    /// Lets the witnesses run for a while, as the stale pod does. Then waits until the volume is
+    /// Lets the canaries run for a while, as the stale pod does. Then waits until the volume is
     /// unmounted on the reconnected node, and returns that time.
-    async fn wait_until_unmounted(&self, node: u64, witnesses: &[ProcessId]) -> Result<Instant> {
+    async fn wait_until_unmounted(&self, node: u64, canaries: &[ProcessId]) -> Result<Instant> {
         sleep(STALE_POD_LIFETIME).await;
-        kill_all(witnesses, EXIT_TIMEOUT).context("a witness is stuck on the failed device")?;
+        kill_all(canaries, EXIT_TIMEOUT).context("a canary is stuck on the failed device")?;
         let machine = self.cluster.machine(node)?;
         let points = self.mount_points()?;
         let gone = move || !points.iter().any(|point| is_mounted(machine, point));

@@ -1,4 +1,4 @@
-//! Witnesses are I/O probes on the node that the demo cuts off. One commits through the node's
+//! Canaries are I/O probes on the node that the demo cuts off. One commits through the node's
 //! PostgreSQL, and one reads the block device with `O_DIRECT`. Their journals show whether any I/O
 //! succeeds after the fence, and whether I/O fails or hangs.
 
@@ -13,18 +13,18 @@ use std::time::Duration;
 use tokio_postgres::NoTls;
 use types::{BufMut, Instant};
 
-/// The statement that creates the table. Run it once before the witness starts.
-pub const TABLE: &str = "create table witness (seq bigint primary key)";
+/// The statement that creates the table. Run it once before the canary starts.
+pub const TABLE: &str = "create table canary (seq bigint primary key)";
 
-/// The interval between a witness's attempts.
+/// The interval between a canary's attempts.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(10);
 /// The delay after a failed attempt.
 const ERROR_BACKOFF: Duration = Duration::from_millis(100);
 const BLOCK: usize = 4096;
 
-/// The kind of witness, and its arguments.
+/// The kind of canary, and its arguments.
 #[derive(Clone, Debug, clap::Subcommand)]
-pub enum Witness {
+pub enum Canary {
     /// Commits rows through a Unix socket of PostgreSQL.
     Commit {
         /// Directory of the socket.
@@ -45,14 +45,14 @@ pub enum Witness {
     },
 }
 
-/// Runs a witness until it is killed.
+/// Runs a canary until it is killed.
 ///
 /// # Errors
 /// If its own journal fails, or the device is not there at the start.
-pub async fn run(witness: Witness) -> Result<()> {
-    match witness {
-        Witness::Commit { socket_dir, journal } => commit(&socket_dir, &journal).await,
-        Witness::Read { device, journal } => {
+pub async fn run(canary: Canary) -> Result<()> {
+    match canary {
+        Canary::Commit { socket_dir, journal } => commit(&socket_dir, &journal).await,
+        Canary::Read { device, journal } => {
             tokio::task::spawn_blocking(move || read(&device, &journal)).await?
         }
     }
@@ -61,7 +61,7 @@ pub async fn run(witness: Witness) -> Result<()> {
 async fn commit(socket_dir: &Path, journal: &Path) -> Result<()> {
     let mut journal = Journal::open(journal)?;
     let mut config = tokio_postgres::Config::new();
-    config.host_path(socket_dir).user("postgres").dbname("postgres").application_name("witness");
+    config.host_path(socket_dir).user("postgres").dbname("postgres").application_name("canary");
     let mut seq: i64 = 0;
     loop {
         let (client, connection) = match config.connect(NoTls).await {
@@ -75,7 +75,7 @@ async fn commit(socket_dir: &Path, journal: &Path) -> Result<()> {
         tokio::spawn(connection);
         loop {
             seq += 1;
-            match client.execute("insert into witness values ($1)", &[&seq]).await {
+            match client.execute("insert into canary values ($1)", &[&seq]).await {
                 Ok(_) => journal.note(&format!("success {seq}"))?,
                 Err(error) => {
                     journal.note(&format!("error committing {seq}: {error}"))?;
@@ -118,17 +118,17 @@ fn read(device: &Path, journal: &Path) -> Result<()> {
     }
 }
 
-/// The results that a witness recorded.
+/// The results that a canary recorded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct WitnessLog {
+pub struct CanaryLog {
     /// Times of its successes.
     pub successes: Vec<Instant>,
     /// Times and messages of its errors.
     pub errors: Vec<(Instant, String)>,
 }
 
-impl WitnessLog {
-    /// Reads a witness's journal.
+impl CanaryLog {
+    /// Reads a canary's journal.
     ///
     /// # Errors
     /// If it cannot be read or understood.
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_success_after_the_fence_is_seen() {
         let entry = |at, text: &str| Entry { at: Instant(at), text: text.into() };
-        let log = WitnessLog::of(vec![
+        let log = CanaryLog::of(vec![
             entry(1, "success 1"),
             entry(5, "success 2"),
             entry(7, "error committing 3: closed"),

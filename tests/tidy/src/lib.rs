@@ -5,6 +5,7 @@
 //! syntax.
 #![forbid(unsafe_code)]
 
+mod bindings;
 mod files;
 mod imports;
 mod modules;
@@ -12,6 +13,7 @@ mod syntax;
 mod workspace;
 mod writers;
 
+pub use bindings::unclear_bindings;
 pub use files::{files, report, root};
 pub use imports::Imports;
 pub use modules::Crate;

@@ -1,6 +1,7 @@
 //! The house rules of CONTRIBUTING.md.
 #![allow(clippy::unwrap_used)]
 
+mod bindings;
 mod documents;
 mod formats;
 mod layers;

@@ -253,7 +253,8 @@ impl OpenPool {
             };
             let store = store::open(&mut Disk(&file), &options)
                 .map_err(|source| PoolError::Open { path: path.into(), source })?;
-            if let bytes @ 1.. = store.unverified().iter().map(|(_, bytes)| bytes).sum::<u64>() {
+            let bytes: u64 = store.unverified().iter().map(|(_, bytes)| bytes).sum();
+            if bytes > 0 {
                 tracing::info!(
                     bytes,
                     "data near recent writes have no trusted checksums until an engine has checked them"

@@ -53,7 +53,11 @@ impl SectorCipher {
         let mut plaintext =
             self.transform(offset, stored, |blocks| self.data.decrypt_blocks(blocks));
         let sectors = stored.chunks(SECTOR).zip(plaintext.as_mut_slice().chunks_mut(SECTOR));
-        sectors.filter(|(stored, _)| is_zeros(stored)).for_each(|(_, hole)| hole.fill(0));
+        for (stored, decrypted) in sectors {
+            if is_zeros(stored) {
+                decrypted.fill(0);
+            }
+        }
         plaintext.freeze()
     }
 
@@ -84,7 +88,8 @@ impl SectorCipher {
         for (sector, tweak) in masks.iter_mut().zip(tweaks) {
             let mut next = u128::from_le_bytes(tweak.0);
             for mask in sector {
-                (*mask, next) = (next, double(next));
+                *mask = next;
+                next = double(next);
             }
         }
         masks

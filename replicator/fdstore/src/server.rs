@@ -2,7 +2,7 @@
 //! period.
 
 use crate::message::{Device, MAX_MESSAGE, Request, Response, decode, encode};
-use hostio::ublk::{self, Label, UblkDevice};
+use hostio::ublk::{self, Label};
 use hostio::{HostError, fuse, unix};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{SigSet, Signal};
@@ -84,19 +84,22 @@ pub fn serve(listener: UnixListener, grace: Duration, life: Life) -> io::Result<
             ending.map_or(grace, |since| HANDOVER_TIMEOUT.saturating_sub(since.elapsed()));
         let grace_left = grace.saturating_sub(alone_since.elapsed()).min(handover_left);
         let idle = life == Life::Service && kept.devices.is_empty();
-        let timeout = match clients.is_empty() {
-            true if idle => PollTimeout::NONE,
-            true if grace_left.is_zero() && life == Life::Service && ending.is_none() => {
-                kept.remove_all();
-                continue;
+        let timeout = if !clients.is_empty() {
+            match ending {
+                Some(_) if handover_left.is_zero() => break,
+                Some(_) => PollTimeout::from(u8::MAX),
+                None => PollTimeout::NONE,
             }
-            true if grace_left.is_zero() => break,
+        } else if idle {
+            PollTimeout::NONE
+        } else if !grace_left.is_zero() {
             // Rounded up, because a wait that ends too early would only be repeated.
-            true => PollTimeout::try_from(grace_left + Duration::from_millis(1))
-                .unwrap_or(PollTimeout::MAX),
-            false if ending.is_some() && handover_left.is_zero() => break,
-            false if ending.is_some() => PollTimeout::from(u8::MAX),
-            false => PollTimeout::NONE,
+            PollTimeout::try_from(grace_left + Duration::from_millis(1)).unwrap_or(PollTimeout::MAX)
+        } else if life == Life::Service && ending.is_none() {
+            kept.remove_all();
+            continue;
+        } else {
+            break;
         };
         let (stop, connecting, readable) = wait(&signals, &listener, &clients, timeout)?;
         if stop && life == Life::Service && !kept.devices.is_empty() && ending.is_none() {
@@ -109,8 +112,12 @@ pub fn serve(listener: UnixListener, grace: Duration, life: Life) -> io::Result<
         let had_clients = !clients.is_empty();
         // Serve clients in connection order: a request on a connection that the daemon has
         // abandoned is older than one on its new connection.
-        let mut gone = readable;
-        gone.retain(|index| kept.answer(&mut clients[*index]).is_err());
+        let mut gone = Vec::new();
+        for index in readable {
+            if kept.answer(&mut clients[index]).is_err() {
+                gone.push(index);
+            }
+        }
         for index in gone.into_iter().rev() {
             clients.remove(index);
         }
@@ -236,7 +243,12 @@ impl Kept {
 
 fn delete_ublk(label: Label) -> Result<(), HostError> {
     let devices = ublk::find(label.owner())?;
-    devices.iter().filter(|device| device.label() == label).try_for_each(UblkDevice::delete)
+    for device in &devices {
+        if device.label() == label {
+            device.delete()?;
+        }
+    }
+    Ok(())
 }
 
 fn connection_at(mount: &Path) -> Option<u32> {

@@ -61,8 +61,12 @@ impl Reserve {
 
     /// Takes up to `bytes`, which the caller has just freed, before another program does.
     pub fn reclaim(&self, bytes: u64) {
-        let mut missing = self.spares(false).take((bytes / Self::SPARE) as usize);
-        let _ = missing.try_for_each(|spare| create(&spare));
+        let missing = self.spares(false).take((bytes / Self::SPARE) as usize);
+        for spare in missing {
+            if create(&spare).is_err() {
+                break;
+            }
+        }
     }
 
     /// Turns a spare into the empty file `path`, and returns whether there was one.

@@ -217,13 +217,16 @@ impl Observed {
         let count = self.count();
         let activity = count & ACTIVITY;
         if activity == IDLE {
-            (self.count, self.stalled, self.reported) = (None, Duration::ZERO, None);
+            self.count = None;
+            self.stalled = Duration::ZERO;
+            self.reported = None;
             return None;
         }
         let queued = queued();
         let starved = queued.saturating_sub(core::mem::replace(&mut self.queued, queued));
         if self.count.replace(count) != Some(count) {
-            (self.stalled, self.reported) = (Duration::ZERO, None);
+            self.stalled = Duration::ZERO;
+            self.reported = None;
             return None;
         }
         self.stalled += passed.saturating_sub(starved);

@@ -119,8 +119,10 @@ impl Peers {
         owner: u32,
         feedback: Feedback,
     ) -> Option<Signals> {
-        if let Some(target) = self.target(owner.into()) {
-            target.credit = feedback.credit.map_or(target.credit, u64::from);
+        if let Some(target) = self.target(owner.into())
+            && let Some(credit) = feedback.credit
+        {
+            target.credit = u64::from(credit);
         }
         let peer = self.peer(owner.into())?;
         let now = cx.now();

@@ -181,7 +181,9 @@ fn encrypt_records<'a, Data>(
         while !part.is_empty() {
             let (taken, rest) = part.split_at(part.len().min(text.len() - filled));
             text[filled..][..taken.len()].copy_from_slice(taken);
-            (part, filled, left) = (rest, filled + taken.len(), left - taken.len());
+            part = rest;
+            filled += taken.len();
+            left -= taken.len();
             if filled == text.len() || left == 0 {
                 end +=
                     traffic.encrypt(&text[..filled], &mut ciphertext.as_mut_slice()[end..]).ok()?;

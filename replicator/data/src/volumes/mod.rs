@@ -113,7 +113,9 @@ impl Volumes {
         id: VolumeId,
         input: Input,
     ) -> Result<(), DataError> {
-        self.get(id).map(|_| cx.queue(Work::Engine(id, input)))
+        self.get(id)?;
+        cx.queue(Work::Engine(id, input));
+        Ok(())
     }
 
     pub(crate) fn set_limits(&mut self, cx: &mut Context, id: VolumeId, limits: Limits) {
@@ -180,8 +182,10 @@ impl Volumes {
         let grouped = job.barriers.is_some();
         let input = |ticket| Input::Snapshot { ticket, snapshot, grouped };
         self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
-        if let Some(volume) = self.attached.get_mut(&id) {
-            volume.pending.barriers.extend(job.barriers.map(|to| (self.last_ticket, to)));
+        if let Some(volume) = self.attached.get_mut(&id)
+            && let Some(barriers) = job.barriers
+        {
+            volume.pending.barriers.insert(self.last_ticket, barriers);
         }
     }
 

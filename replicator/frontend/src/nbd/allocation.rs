@@ -31,7 +31,8 @@ pub(super) fn descriptors(request: &Request, map: &[u8]) -> Vec<u8> {
     for run in map.chunk_by(|a, b| a == b) {
         let next = end.min((at / REGION + run.len() as u64) * REGION);
         payload.extend(((next - at) as u32).to_be_bytes());
-        payload.extend(if run[0] == 0 { HOLE } else { 0 }.to_be_bytes());
+        let state = if run[0] == 0 { HOLE } else { 0 };
+        payload.extend(state.to_be_bytes());
         at = next;
         if at == end || request.flags & cmd::FLAG_REQ_ONE != 0 {
             break;

@@ -322,7 +322,9 @@ impl NbdConnection {
         }
         if let Some(target) = incoming.target {
             let answer = self.requests.end_write(target.request, self.structured);
-            answer.into_iter().for_each(|answer| self.answer(answer));
+            if let Some(answer) = answer {
+                self.answer(answer);
+            }
         }
         if let Some(refusal) = incoming.refusal {
             self.answer(Answer { bufs: vec![refusal], bytes: 0 });
@@ -388,7 +390,9 @@ impl NbdConnection {
         self.deadline = Some(hostio::clock::boottime().after(LINGER_TIMEOUT));
         if let Some(target) = self.incoming.as_mut().and_then(|incoming| incoming.target.take()) {
             let answer = self.requests.abandon_write(target.request, self.kernel, self.structured);
-            answer.into_iter().for_each(|answer| self.answer(answer));
+            if let Some(answer) = answer {
+                self.answer(answer);
+            }
         }
     }
 

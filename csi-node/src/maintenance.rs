@@ -94,7 +94,7 @@ struct Entry {
     /// others.
     locks: Locks,
     /// Aborted when dropped. A step that is already running on its thread still finishes.
-    _tasks: JoinSet<()>,
+    tasks: JoinSet<()>,
 }
 
 /// The periodic jobs of all filesystems on this node. Clones share the state.
@@ -143,7 +143,7 @@ impl Maintenance {
             let threads = self.threads.clone();
             tasks.spawn(repeat(staged.clone(), job, first, lock, gate, threads));
         }
-        entries.insert(staged.volume, Entry { staged, locks, _tasks: tasks });
+        entries.insert(staged.volume, Entry { staged, locks, tasks });
     }
 
     /// Stops the jobs on the filesystem at `point` and waits, with a timeout, for running steps.
@@ -155,7 +155,9 @@ impl Maintenance {
             let volume = found.map(|entry| entry.staged.volume);
             volume.and_then(|volume| entries.remove(&volume))
         };
-        let Some(Entry { locks, .. }) = ended else { return };
+        let Some(Entry { locks, mut tasks, .. }) = ended else { return };
+        // Otherwise a job could open the filesystem again while this waits for another.
+        tasks.shutdown().await;
         let all = async {
             for lock in locks {
                 drop(lock.lock().await);
@@ -340,6 +342,39 @@ mod tests {
         while runs.try_recv().is_ok() {}
         assert!(maintenance.lock(stuck.volume).await.is_none());
         assert!(runs.recv_timeout(Duration::from_millis(50)).is_err(), "nothing runs any more");
+    }
+
+    /// Its channel closes when it is stopped.
+    struct IdleJob {
+        _alive: tokio::sync::mpsc::Sender<()>,
+    }
+
+    impl Job for IdleJob {
+        fn name(&self) -> &'static str {
+            "idle"
+        }
+
+        fn run(&mut self, _: &Staged, _: &File) -> io::Result<Option<Duration>> {
+            Ok(Some(Duration::from_millis(1)))
+        }
+    }
+
+    #[tokio::test]
+    async fn jobs_stop_before_an_unmount_waits_for_other_work() {
+        let directory = tempfile::tempdir().unwrap();
+        let (alive, mut stopped) = tokio::sync::mpsc::channel(1);
+        let alive = Mutex::new(Some(alive));
+        let maintenance = Maintenance::new(move |_: &Staged| {
+            let job = IdleJob { _alive: alive.lock().unwrap().take().unwrap() };
+            vec![(Duration::ZERO, Box::new(job) as Box<dyn Job>)]
+        });
+        let staged = staged(1, directory.path(), SyncWithin(None));
+        maintenance.begin(staged.clone());
+        let _other_work = maintenance.lock(staged.volume).await.unwrap();
+        tokio::select! {
+            () = maintenance.end(&staged.point) => panic!("the job ran until the wait timed out"),
+            _ = stopped.recv() => {}
+        }
     }
 
     #[test]

@@ -64,13 +64,13 @@ impl UsageHistory {
     /// Records the current usage, and returns how much it has increased since `accounted`.
     pub(crate) fn since(&mut self, accounted: Option<Instant>, used: u64) -> u64 {
         self.0.push_back((Instant::now(), used));
+        if self.0.len() > MAX_HISTORY {
+            self.0.remove(1);
+        }
         let Some(accounted) = accounted else { return 0 };
         // The baseline is the newest sample taken before that time.
         while self.0.get(1).is_some_and(|(at, _)| *at <= accounted) {
             self.0.pop_front();
-        }
-        if self.0.len() > MAX_HISTORY {
-            self.0.remove(1);
         }
         self.0.front().map_or(0, |(_, before)| used.saturating_sub(*before))
     }
@@ -80,6 +80,15 @@ impl UsageHistory {
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn history_is_bounded_without_syncs() {
+        let mut uses = UsageHistory::default();
+        for _ in 0..2 * MAX_HISTORY {
+            uses.since(None, 10);
+        }
+        assert_eq!(uses.0.len(), MAX_HISTORY);
+    }
 
     #[test]
     fn writes_before_first_sync_are_counted() {

@@ -199,10 +199,11 @@ async fn images_go_to_the_nearest_replica_that_can_be_reached() {
         ..api::Replica::default()
     };
     let replicas = vec![
-        replica("one", "10.0.0.1", InSync),
-        replica("two", "10.0.0.2", InSync),
-        replica("down", "10.0.0.3", Down),
+        replica("one", "10.0.0.1:7420", InSync),
+        replica("two", "10.0.0.2:7420", InSync),
+        replica("down", "10.0.0.3:7420", Down),
         replica("of 0.3.0", "", InSync),
+        replica("lying", "unix:///run/other.sock", InSync),
     ];
     let volume = api::Volume { replicas, ..api::Volume::default() };
     let client = Client::new(["10.0.0.9"]).unwrap();

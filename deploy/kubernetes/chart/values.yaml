@@ -78,7 +78,7 @@ admissionPolicies:
 networkPolicies:
   # Closes the ports of Holdfast's pods, except these four. It has no effect unless the network plugin enforces NetworkPolicies.
   enabled: true
-  # Who may connect to each, as the peers of a NetworkPolicy, such as [{ipBlock: {cidr: 10.0.0.0/24}}]. Empty: everybody.
+  # Who may connect to each, as the peers of a NetworkPolicy, such as [{ipBlock: {cidr: 10.0.0.0/24}}]. Empty: any client.
   from:
     # The webhooks, which the API servers call.
     placement: []

@@ -1,6 +1,6 @@
 //! Watches the CertificateSigningRequests of Holdfast's signers, and answers each one.
 //!
-//! An approval by somebody else counts for nothing, because some clusters approve every request.
+//! Any other approval counts for nothing, because some clusters approve every request.
 
 #[cfg(test)]
 mod tests;

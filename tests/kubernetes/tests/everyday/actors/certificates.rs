@@ -99,13 +99,9 @@ impl Token {
     fn call(&self, pem: &str, command: &str) -> Result<String> {
         let pod = self.pod["metadata"]["name"].as_str().unwrap();
         let address = self.pod["status"]["hostIP"].as_str().unwrap();
-        let script = format!(
-            "scratch=$(mktemp -d) && trap 'rm -r $scratch' EXIT && cd $scratch && \
-             cat >pem && echo the key of this test >key && \
-             holdfast --endpoints={address} --credentials=pem {command}"
-        );
-        let exec = ["exec", "-i", "-n", SYSTEM, pod, "-c", "csi-node", "--", "sh", "-c", &script];
-        self.cluster.kubectl_with(&exec, pem)
+        let holdfast = format!("holdfast --endpoints={address} --credentials=/dev/stdin {command}");
+        let line = format!("exec -i -n {SYSTEM} {pod} -c csi-node -- {holdfast}");
+        self.cluster.kubectl_with(&Vec::from_iter(line.split(' ')), pem)
     }
 }
 
@@ -148,9 +144,9 @@ pub fn play(stage: &mut Stage) {
     {
         stage.record(actor, "list volumes", Allowed, node.call(pem, "volume list"));
         for command in [
-            format!("volume export {VOLUME} --output=image"),
+            format!("volume export {VOLUME} --output=-"),
             format!("volume delete {VOLUME}"),
-            format!("node remove {} --dry-run", node.pod["spec"]["nodeName"]),
+            format!("node remove {} --dry-run", node.pod["spec"]["nodeName"].as_str().unwrap()),
         ] {
             stage.record(
                 actor,
@@ -160,7 +156,7 @@ pub fn play(stage: &mut Stage) {
             );
         }
     }
-    let upload = format!("backup upload {snapshot} --init --target=$PWD/target --key-file=key");
+    let upload = format!("backup upload {snapshot} --target=/unused --key-file=/unused");
     for command in ["volume list", &upload] {
         let attempt = "list volumes; read a snapshot outside its group";
         stage.record("a mover's certificate", attempt, DENIED, node.call(&mover_pem, command));

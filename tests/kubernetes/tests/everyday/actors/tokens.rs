@@ -142,8 +142,11 @@ fn controller_and_storage(stage: &mut Stage) {
     let refused = Policy("holdfast-snapshot-contents", "must have the driver");
     let content = "volumesnapshotcontent/e2e-foreign";
     actor.set(attempt, refused, content, "/spec/deletionPolicy", json!("Delete"));
-    let status = format!("{content} --subresource=status");
-    actor.set(attempt, refused, &status, "/status", json!({ "readyToUse": true }));
+    // `kubectl patch` would first read the status, which RBAC does not allow.
+    let object = actor.stage.cluster.get(&[content]).unwrap();
+    let path = "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents/e2e-foreign/status";
+    let command = format!("replace --raw={path}?dryRun=All -f -");
+    actor.run(attempt, refused, &command, &object.to_string());
 
     // RBAC allows no patch, and an update conflicts until the snapshot controller has written its verdict.
     let cluster = &actor.stage.cluster;

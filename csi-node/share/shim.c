@@ -1,4 +1,4 @@
-// Preloaded into NFS-Ganesha, for the two things that it has no setting for (docs/decisions/0115-serving-shared-volumes.md).
+// Preloaded into NFS-Ganesha, for three things that it has no setting for (docs/decisions/0115-serving-shared-volumes.md).
 // scripts/ganesha builds it, and checks that Ganesha has or calls each of these functions.
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -48,3 +48,28 @@ void *dlopen(const char *file, int flags) {
     void *(*next)(const char *, int) = dlsym(RTLD_NEXT, "dlopen");
     return next(file, flags & ~RTLD_DEEPBIND);
 }
+
+// 3. Keep no counters and histograms. Even with metrics disabled, Ganesha creates one of each for every operation and status, which
+// takes most of its heap and of its time to start. These functions ignore their arguments, and nothing else looks into a metric.
+struct metric {
+    void *family;
+    void *instance;
+};
+
+struct metric monitoring__register_counter(void) {
+    return (struct metric){0};
+}
+
+struct metric monitoring__register_histogram(void) {
+    return (struct metric){0};
+}
+
+unsigned long monitoring__counter_get(void) {
+    return 0;
+}
+
+void monitoring__counter_inc(void) {}
+void monitoring__counter_set(void) {}
+void monitoring__counter_remove(void) {}
+void monitoring__histogram_observe(void) {}
+void monitoring__histogram_remove(void) {}

@@ -188,6 +188,9 @@ fn configuration(
     # Clients resend their uncommitted writes when this changes. The default is the time in seconds.
     Unique_Server_Id = {instance};
     RPC_Ioq_ThrdMax = 16;
+    # A loopback copies the data in any case.
+    Tcp_Zerocopy_Enabled = false;
+    Enable_NFS_Stats = false;
 }}
 NFSv4 {{
     Minor_Versions = 1;

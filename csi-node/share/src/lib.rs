@@ -28,6 +28,7 @@ mod server;
 mod session;
 mod shares;
 mod shutdown;
+mod stopped_pods;
 mod supervisor;
 #[cfg(test)]
 mod tests;

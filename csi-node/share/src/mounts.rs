@@ -16,6 +16,9 @@ use tokio::time::timeout;
 
 /// A mount leaves the table at once. The last one then waits for the server, at most this long.
 const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Two requests of the largest size. Linux's default of 128 KiB leaves the relays and the server
+/// waiting for each other.
+const READ_AHEAD_KIB: u32 = 2048;
 pub const NONE: Option<&str> = None;
 
 /// Whether a filesystem is mounted on `directory`, which must not be an NFS mount.
@@ -87,6 +90,15 @@ pub async fn mount_nfs(
             _ => Error::io("mount the shared volume at", path)(error),
         }
     })
+}
+
+/// Sets the read-ahead of the NFS filesystems that use `network`. No mount option does that.
+pub fn raise_read_ahead(network: &Network) -> io::Result<()> {
+    for DeviceNumber { major, minor } in nfs_devices(network)? {
+        let file = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");
+        fs::write(file, READ_AHEAD_KIB.to_string())?;
+    }
+    Ok(())
 }
 
 /// The NFS filesystems that use `network`, including those that are unmounted but still open.

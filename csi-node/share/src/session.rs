@@ -6,6 +6,7 @@
 
 use crate::error::Error;
 use crate::mounts::{self, NONE};
+use crate::stopped_pods;
 use crate::threads::{self, blocking};
 use crate::uplink::{Dialer, Route, Uplink};
 use core::time::Duration;
@@ -251,7 +252,11 @@ impl Session {
             status = cannot_serve => return Err(status.into()),
         }
         let network = self.endpoint.network.clone();
-        mounts::mount_nfs(network, self.saved.number, &self.saved.path, flags, options).await
+        mounts::mount_nfs(network, self.saved.number, &self.saved.path, flags, options).await?;
+        if let Err(error) = mounts::raise_read_ahead(&self.endpoint.network) {
+            tracing::warn!(volume = %self.saved.volume, %error, "cannot raise the read-ahead; large reads will be slower");
+        }
+        Ok(())
     }
 
     /// The staging mount and its bind mounts, the newest first.
@@ -296,19 +301,22 @@ impl Session {
         }
     }
 
-    /// Ends a stalled session once it blocks only containers that were killed. They cannot exit while
-    /// they have dirty pages, and kubelet does not unstage until they have.
+    /// Ends a stalled session once it blocks only the removal of pods. Killed containers cannot exit
+    /// while they have dirty pages, and kubelet does not unstage until they have.
     async fn watch_stall(&self) {
         sleep(STALL_TIMEOUT).await;
         self.stalled.store(true, Ordering::Relaxed);
         loop {
             let network = self.endpoint.network.clone();
-            let only_killed = blocking(move || {
+            let mounts = self.mounts().unwrap_or_default();
+            let points: Vec<PathBuf> = mounts.into_iter().map(|mount| mount.point).collect();
+            let blocks_only_removal = blocking(move || {
                 let devices = mounts::nfs_devices(&network)?;
-                Ok(devices.into_iter().any(|device| blocks_only_killed(device, "sync")))
+                Ok(stopped_pods::block_kubelet(&points)
+                    || devices.into_iter().any(|device| blocks_only_killed(device, "sync")))
             });
-            if only_killed.await.unwrap_or(false) {
-                tracing::warn!(volume = %self.saved.volume, "failing the requests of killed processes, because no server answers");
+            if blocks_only_removal.await.unwrap_or(false) {
+                tracing::warn!(volume = %self.saved.volume, "failing the requests of stopped pods, because no server answers");
                 return self.route(Route::Ended);
             }
             sleep(MAX_POLL_INTERVAL).await;

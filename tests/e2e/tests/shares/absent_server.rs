@@ -50,6 +50,22 @@ async fn pod_with_unsynced_writes_can_be_deleted() {
     assert_released(&share).await;
 }
 
+/// Kubelet examines and unmounts a `subPath` before it calls the plugin.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
+async fn pod_with_a_sub_path_can_be_deleted() {
+    let Some(lab) = lab().await else { return };
+    let share = mounted(&lab, "shared", "ext4").await;
+    let point = "/run/pods/1b4e28ba/volume-subpaths/shared/app/0";
+    share.sh(2, &format!("mkdir -p part {point}; mount --bind part {point}")).await.unwrap();
+    isolate(&lab, 2).unwrap();
+    let start = clock::now();
+    sh(&lab, 2, &format!("stat --cached=never {point} || umount {point}")).await.unwrap();
+    share.unmount(2).await.unwrap();
+    assert_released(&share).await;
+    println!("deleted after {:.1?}", clock::now().since(start));
+}
+
 /// The machine has no systemd, so a script gives its answer.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "only in `make prove`"]

@@ -6,7 +6,7 @@ use lab::shares::{Workload, sh};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "only in `make prove`"]
-async fn server_stays_below_60_mb_with_many_files_and_large_writes() {
+async fn server_stays_below_60_mb_with_many_files_and_large_transfers() {
     let Some(lab) = lab().await else { return };
     let share = mounted(&lab, "shared", "ext4").await;
     let create = format!(
@@ -16,12 +16,17 @@ async fn server_stays_below_60_mb_with_many_files_and_large_writes() {
     sh(&lab, 1, &create).await.unwrap();
     let work = async |node| {
         let script = format!(
-            "find many -type f -size 0 | wc -l
-             dd if=/dev/zero of=large-{node} bs=1M count=96 conv=fsync status=none"
+            "find many -type f | wc -l
+             dd if=/dev/zero of=large-{node} bs=1M count=96 conv=fsync status=none
+             dd if=large-{node} iflag=nocache count=0 status=none
+             dd if=large-{node} of=/dev/null bs=1M status=none"
         );
         assert_eq!(share.sh(node, &script).await.unwrap(), "10000\n");
     };
     tokio::join!(work(1), work(2));
+    let reads = "awk '$1 == \"READ:\" { print $2; exit }' /proc/self/mountstats";
+    let reads: u32 = share.sh(2, reads).await.unwrap().trim().parse().unwrap();
+    assert!((96..2 * 96).contains(&reads), "{reads} requests for 96 MiB");
     let peak = share.ganesha_memory(1).await.unwrap();
     println!("Ganesha's peak: {} MB", peak / 1_000_000);
     assert!(peak <= 60_000_000);

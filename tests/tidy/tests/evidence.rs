@@ -22,9 +22,15 @@ mkdir -p scripts docs target tests/evidence {top,base,other}/src
 cp "$SOURCE/scripts/prove" scripts/
 cp "$SOURCE/docs/reliability.md" docs/
 cp "$SOURCE"/{.gitignore,rust-toolchain.toml} .
-echo 'workspace = { resolver = "3", members = ["top", "base", "other"] }' >Cargo.toml
+cat >Cargo.toml <<'END'
+[workspace]
+resolver = "3"
+members = ["top", "base", "other"]
+[workspace.package]
+version = "0.1.0"
+END
 for crate in top base other; do
-  echo "package = { name = '$crate', edition = '2024' }" >$crate/Cargo.toml
+  echo "package = { name = '$crate', edition = '2024', version.workspace = true }" >$crate/Cargo.toml
   touch $crate/src/lib.rs
 done
 echo 'dependencies.base.path = "../base"' >>top/Cargo.toml
@@ -125,8 +131,12 @@ fn killed_run_continues_with_the_interrupted_part() {
 fn record_is_current_until_its_code_or_its_command_changes() {
     let repository = Repository::new("stale");
     repository.succeeds("scripts/prove; touch top/README.md other/new; git add .; git commit -m a");
-    repository.succeeds("scripts/prove --status");
-    for change in ["sed -i s/700/800/ tests/evidence/suites", "echo >>base/src/lib.rs"] {
+    repository.succeeds("sed -i s/0.1.0/0.2.0/ Cargo.toml Cargo.lock; scripts/prove --status");
+    for change in [
+        "sed -i s/700/800/ tests/evidence/suites",
+        "echo '[profile.dev]' >>Cargo.toml",
+        "echo >>base/src/lib.rs",
+    ] {
         repository.succeeds(&format!("git checkout .; {change}"));
         assert!(repository.fails("scripts/prove --status").contains("the code has changed"));
     }

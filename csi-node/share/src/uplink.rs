@@ -105,6 +105,11 @@ impl Uplink {
             sleep(RETRY_INTERVAL).await;
         };
         self.follow_route(&listener).await;
+        // A session that is dropped without ending belongs to a process that is exiting. Its
+        // requests must wait for the next one.
+        if *self.route.borrow() != Route::Ended {
+            return;
+        }
         loop {
             match timeout(LINGER_TIMEOUT, listener.accept()).await {
                 Ok(Ok((kernel, _))) => {
@@ -127,7 +132,7 @@ impl Uplink {
         let _ = self.link.send_replace(Err(reason));
     }
 
-    /// Returns when the session has ended.
+    /// Returns when the session has ended or was dropped.
     async fn follow_route(&self, listener: &TcpListener) {
         let mut route = self.route.clone();
         // The kernel's connection stays open until there is a server again. So the kernel reads the

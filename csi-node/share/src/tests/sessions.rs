@@ -1,9 +1,10 @@
 //! What the kernel's NFS client sees of a session.
 
 use super::fixture::{EPOCH, ID, Relay, call, expect, expect_end};
+use crate::exports::Exports;
 use crate::rpc::{NFS_PORT, failure};
 use crate::session::{Saved, Session, State};
-use crate::uplink::Route;
+use crate::uplink::{Dialer, Route, Uplink};
 use crate::view::View;
 use client::api::NodeShare;
 use core::time::Duration;
@@ -12,6 +13,7 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::watch;
 
 /// Parses the format that an earlier process may have left.
 fn saved() -> Saved {
@@ -22,6 +24,10 @@ fn saved() -> Saved {
 /// Sends call `id` on a new connection, as the kernel does.
 async fn send(parent: &Path, id: u32) -> TcpStream {
     let network = Network::open(&parent.join(format!("{ID}.2/network"))).unwrap();
+    send_in(&network, id).await
+}
+
+async fn send_in(network: &Network, id: u32) -> TcpStream {
     loop {
         let socket = network.run(TcpSocket::new_v4).unwrap();
         if let Ok(mut kernel) = socket.connect((Ipv4Addr::LOCALHOST, NFS_PORT).into()).await {
@@ -66,6 +72,19 @@ async fn requests_wait_for_a_server_follow_it_and_fail_once_the_session_has_ende
     expect(&mut send(parent.path(), 1).await, &failure(1)).await;
     session.close();
     assert_eq!(parent.path().read_dir().unwrap().count(), 0);
+}
+
+/// The relay's threads outlive the sessions of a process that is exiting.
+#[tokio::test]
+async fn requests_wait_for_the_next_process_when_this_one_exits() {
+    let network = Network::create().unwrap();
+    let (session, route) = watch::channel(Route::Wait("no server".to_owned()));
+    let dialer = Dialer { credentials: None, exports: Exports::default() };
+    let link = watch::Sender::new(Ok(()));
+    tokio::spawn(Uplink { dialer, network: network.clone(), route, link }.run());
+    let mut kernel = send_in(&network, 1).await;
+    drop(session);
+    expect_end(&mut kernel).await;
 }
 
 #[tokio::test]

@@ -143,13 +143,14 @@ impl Options {
     }
 
     /// The options of a shared volume's filesystem on its server. That mount is writable even if
-    /// all clients only read, because the server records its clients there.
+    /// all clients only read, because the server records its clients there. It follows no symbolic
+    /// links, which clients resolve themselves.
     #[must_use]
     pub fn for_share_server(&self) -> Self {
         let applies =
             |option: &&str| !LABELS.contains(&name(option)) && !NO_REPLAY.contains(option);
         let data: Vec<&str> = split(&self.data).filter(applies).collect();
-        let mut flags = self.flags | OWNER_SECURE;
+        let mut flags = self.flags | OWNER_SECURE | NOSYMFOLLOW;
         flags.remove(MsFlags::MS_RDONLY);
         Self { flags, data: data.join(",") }
     }

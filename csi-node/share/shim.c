@@ -1,9 +1,11 @@
-// Preloaded into NFS-Ganesha, for three things that it has no setting for (docs/decisions/0115-serving-shared-volumes.md).
+// Preloaded into NFS-Ganesha, for the things that it has no setting for (docs/decisions/0115-serving-shared-volumes.md).
 // scripts/ganesha builds it, and checks that Ganesha has or calls each of these functions.
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <pthread.h>
+#include <stdbool.h>
 #include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
@@ -31,16 +33,21 @@ int creat64(const char *path, mode_t mode) {
 }
 
 // 2. Make a new size, mode or owner durable before the reply. Clients assume that it is, so their fsync sends nothing.
+static int sync_file(int fd) {
+    // A FIFO cannot be synced.
+    return fsync(fd) && errno != EINVAL ? -1 : 0;
+}
+
 int ftruncate64(int fd, off64_t size) {
-    return syscall(SYS_ftruncate, fd, size) ? -1 : fsync(fd);
+    return syscall(SYS_ftruncate, fd, size) ? -1 : sync_file(fd);
 }
 
 int fchmod(int fd, mode_t mode) {
-    return syscall(SYS_fchmod, fd, mode) ? -1 : fsync(fd);
+    return syscall(SYS_fchmod, fd, mode) ? -1 : sync_file(fd);
 }
 
 int fchown(int fd, uid_t user, gid_t group) {
-    return syscall(SYS_fchown, fd, user, group) ? -1 : fsync(fd);
+    return syscall(SYS_fchown, fd, user, group) ? -1 : sync_file(fd);
 }
 
 // Ganesha loads its back-end with RTLD_DEEPBIND, which would bypass the three functions above.
@@ -73,3 +80,8 @@ void monitoring__counter_set(void) {}
 void monitoring__counter_remove(void) {}
 void monitoring__histogram_observe(void) {}
 void monitoring__histogram_remove(void) {}
+
+// 4. Serve every directory. Ganesha takes a sticky one that nobody may search for a referral to another server.
+bool fsal_common_is_referral(void) {
+    return false;
+}

@@ -156,7 +156,7 @@ fn fuzzed_flags_are_accepted_or_rejected_with_a_reason() {
 fn options_of_a_share_are_divided_between_server_and_client() {
     let options =
         Options::parse(&["ro,noload,noatime,commit=9,context=\"a,b\"".to_owned()]).unwrap();
-    let server = Options::parse(&["noatime,nosuid,nodev,commit=9".to_owned()]).unwrap();
+    let server = Options::parse(&["noatime,nosuid,nosymfollow,nodev,commit=9".to_owned()]).unwrap();
     let client = Options::parse(&["ro,noatime,context=\"a,b\"".to_owned()]).unwrap();
     assert_eq!(options.for_share_server(), server);
     assert_eq!(options.for_share_client(), client);

@@ -3,6 +3,7 @@
 mod absent_server;
 mod durability;
 mod faults;
+mod files;
 mod functions;
 mod isolation;
 mod memory;

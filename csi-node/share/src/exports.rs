@@ -137,7 +137,8 @@ impl Exports {
             let hello = protocol::receive(&mut socket).await?;
             return self.admit(hello, Box::new(socket)).await;
         };
-        let (mut stream, peer) = credentials::accept(&credentials, socket).await?;
+        let (mut stream, peer) =
+            credentials::accept(&credentials, protocol::buffered(socket)).await?;
         let hello: Hello = protocol::receive(&mut stream).await?;
         if peer.subject != Subject::Node(NodeId(hello.node)) {
             let reason = format!("the certificate is not that of node {}", hello.node);

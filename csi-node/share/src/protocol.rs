@@ -7,7 +7,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use types::VolumeId;
 
@@ -60,6 +60,11 @@ pub fn configure(socket: &TcpStream) -> io::Result<()> {
     setsockopt(socket, sockopt::TcpKeepInterval, &1)?;
     setsockopt(socket, sockopt::TcpUserTimeout, &(SILENCE_SECONDS * 1000))?;
     socket.set_nodelay(true)
+}
+
+/// Prepares a socket for rustls, which would make a system call for every 4 KiB that it reads.
+pub fn buffered(socket: impl Connection) -> impl Connection {
+    BufReader::with_capacity(BUFFER, socket)
 }
 
 /// Waits for data, and reads all that has arrived. TLS returns one record of 16 KiB at a time, and

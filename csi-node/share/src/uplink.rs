@@ -67,12 +67,12 @@ impl Dialer {
             Box::new(near)
         } else {
             let node = Some(NodeId(server.node));
-            let mut stream =
-                credentials::connect(self.credentials.as_ref(), server.address, node).await?;
-            protocol::configure(match &stream {
-                Stream::Left(plain) => plain,
-                Stream::Right(tls) => tls.get_ref().0,
-            })?;
+            let socket = credentials::connect(None, server.address, node).await?;
+            if let Stream::Left(socket) = &socket {
+                protocol::configure(socket)?;
+            }
+            let socket = protocol::buffered(socket);
+            let mut stream = credentials::secure(self.credentials.as_ref(), socket, node).await?;
             protocol::send(&mut stream, &server.hello).await?;
             Box::new(stream)
         };

@@ -74,7 +74,8 @@ soak:
 	$(programs)
 	$(lab) soak --workload $(WORKLOAD) --rounds $(ROUNDS) --seed $(SEED)
 
-# Builds `bench`, and runs `large-pool`, `compare` and `scale` on a release build (docs/performance.md). OPTIONS go to `compare`.
+# Builds `bench`, and runs `large-pool`, `compare` and `scale` on a release build (docs/benchmarks.md). It rewrites
+# docs/performance.md, unless OPTIONS are given for `compare`.
 # QUICK=1: the lab profile, against the bare disk only. CEPH=1: also against Ceph.
 bench = PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench
 bench: PROFILE = $(if $(QUICK),lab,release)
@@ -83,7 +84,7 @@ bench:
 	$(programs) $(if $(filter lab,$(PROFILE)),--bin,-p) bench
 	$(bench) large-pool $(if $(QUICK),--gib 256)
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
-	  $(bench) compare $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(OPTIONS)
+	  $(bench) compare $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(if $(QUICK)$(OPTIONS),$(OPTIONS),--page docs/performance.md)
 	$(bench) scale $(if $(QUICK),--volumes 1000)
 
 # The files of a release for amd64 and arm64, in target/dist (docs/install.md). Needs Debian on x86-64.

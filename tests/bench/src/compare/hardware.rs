@@ -13,7 +13,7 @@ pub const NODES: u64 = 3;
 /// A hardware profile. The workload runs on node 1, which has one of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum Hardware {
-    /// This machine's disk, and a network without delay.
+    /// The machine's own disk, and a network without delay.
     Local,
     /// Links of 1 Gbit/s with a round trip of 0.3 ms.
     Lan,
@@ -28,6 +28,12 @@ impl Hardware {
     pub fn name(self) -> String {
         let value = clap::ValueEnum::to_possible_value(&self);
         value.map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
+
+    /// The profile's text in `--help`.
+    pub fn description(self) -> String {
+        let value = clap::ValueEnum::to_possible_value(&self);
+        value.and_then(|value| value.get_help().map(ToString::to_string)).unwrap_or_default()
     }
 
     pub fn has_links(self) -> bool {

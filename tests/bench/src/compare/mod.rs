@@ -9,6 +9,7 @@ mod direct;
 mod disturbances;
 mod fio;
 mod hardware;
+mod page;
 mod plan;
 mod report;
 mod results;
@@ -16,7 +17,7 @@ mod round_trips;
 mod row;
 mod side_by_side;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use contender::Contender;
 use hardware::Hardware;
@@ -64,6 +65,9 @@ pub struct Arguments {
     /// Directory for report.json, report.md and chart.svg.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
+    /// Also write the page for users to this file, unless a contender fails. Needs a Git checkout.
+    #[arg(long)]
+    page: Option<PathBuf>,
 }
 
 impl Arguments {
@@ -120,6 +124,11 @@ async fn measure(plan: &Plan) -> Results {
 }
 
 pub async fn run(arguments: Arguments) -> Result<()> {
+    // The source may change during a run.
+    let page = match &arguments.page {
+        Some(file) => Some((file, page::setup(arguments.rounds())?)),
+        None => None,
+    };
     let mut profiles = BTreeMap::new();
     let begun = Instant::now();
     for &hardware in arguments.profiles() {
@@ -139,5 +148,9 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         profiles.values().all(|results| results.failures().is_empty()),
         "some contenders could not be measured; see the errors above"
     );
+    if let Some((file, setup)) = page {
+        std::fs::write(file, page::render(&profiles, &setup))
+            .with_context(|| format!("writing {}", file.display()))?;
+    }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Measures rebuilds, backups and restores on SATA SSDs and links of 1 Gbit/s (docs/performance.md).
+//! Measures rebuilds, backups and restores on SATA SSDs and links of 1 Gbit/s (docs/benchmarks.md).
 
 use anyhow::{Result, ensure};
 use client::api::ModifyVolumeRequest;

@@ -1,4 +1,4 @@
-//! Prints the table "Large pools" of docs/performance.md.
+//! Prints the table "Large pools" of docs/benchmarks.md.
 
 use std::fs::File;
 use std::path::PathBuf;

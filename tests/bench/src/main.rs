@@ -1,4 +1,4 @@
-//! `bench`: the project's benchmarks, which produce the figures of docs/performance.md and
+//! `bench`: the project's benchmarks, which produce the figures of docs/benchmarks.md and
 //! docs/limits.md. Users measure their own clusters with `holdfast bench` instead.
 //!
 //! A benchmark prints times and rates. Counts, which do not depend on the machine, belong in tests.

@@ -23,9 +23,6 @@ if [ $$ != 1 ]; then
       done
       parent=$child
     done
-    # By default, all nodes together would get the CPU share of one process. On a busy host their daemons use that up, and pods starve.
-    [ ! -e "$hierarchy/$group/cpu.shares" ] || echo 3072 >"$hierarchy/$group/cpu.shares"
-    [ ! -e "$hierarchy/$group/cpu.weight" ] || echo 300 >"$hierarchy/$group/cpu.weight"
     echo $$ >"$parent/cgroup.procs"
   done
   # Only a v2 cgroup without processes can delegate controllers, so leave it once it is the root of the namespace.

@@ -5,7 +5,7 @@ apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
 metadata:
   name: holdfast-controller
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 value: 1000000000
 description: Schedules Holdfast's controllers before the workloads that use its volumes.
 
@@ -16,7 +16,7 @@ kind: Namespace
 metadata:
   name: holdfast-system
   # Storage needs devices and mounts; see the comments at each securityContext.
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", pod-security.kubernetes.io/enforce: privileged}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", pod-security.kubernetes.io/enforce: privileged}
 ---
 # Source: holdfast/templates/95-network.yaml
 # Closes all ports of Holdfast's pods except those below. A port's name matches only the pods that declare it, so the CA, the guards and
@@ -26,7 +26,7 @@ kind: NetworkPolicy
 metadata:
   name: holdfast
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   podSelector:
     matchLabels: {app.kubernetes.io/name: holdfast}
@@ -47,7 +47,7 @@ kind: NetworkPolicy
 metadata:
   name: holdfast-devices
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   podSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
   policyTypes: [Egress]
@@ -59,7 +59,7 @@ kind: PodDisruptionBudget
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
@@ -73,7 +73,7 @@ kind: PodDisruptionBudget
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   # Allows draining one node while another is down.
   maxUnavailable: "50%"
@@ -87,7 +87,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/25-ca.yaml
 apiVersion: v1
@@ -95,7 +95,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/27-node-rbac.yaml
 apiVersion: v1
@@ -103,7 +103,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/45-web.yaml
 apiVersion: v1
@@ -111,7 +111,7 @@ kind: ServiceAccount
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/25-ca.yaml
 # The CA publishes its fingerprint, the cluster's id and the owners of the node ids here. A pod whose certificate is from another CA
@@ -121,7 +121,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/25-ca.yaml
 # The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/security.md).
@@ -132,7 +132,7 @@ metadata:
   # Revocations must last as long as the CA's Secret, which Helm does not delete.
   annotations: {helm.sh/resource-policy: keep}
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/30-node.yaml
 apiVersion: v1
@@ -140,7 +140,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-pools
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 data:
   pools.json: |
     {"default":[{"file":"pool","size":"20Gi"}],"nodes":{},"zones":{}}
@@ -152,14 +152,14 @@ kind: ConfigMap
 metadata:
   name: holdfast-guard
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/10-driver.yaml
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "true"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -174,7 +174,7 @@ apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-single
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
   annotations: {storageclass.kubernetes.io/is-default-class: "false"}
 provisioner: csi.holdfast.dev
 parameters:
@@ -189,7 +189,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: backuptargets.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -313,7 +313,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: backupschedules.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -462,7 +462,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: snapshotschedules.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -597,7 +597,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: backupsources.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -647,7 +647,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: backuprestores.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -737,7 +737,7 @@ apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: backuplistings.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   group: holdfast.dev
   names:
@@ -823,7 +823,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
@@ -839,7 +839,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, list, watch, update, patch]}
@@ -854,7 +854,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [get, list, watch]}
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [update]}
@@ -867,7 +867,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-ca-client
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
@@ -877,7 +877,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-administrator
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 # The CA asks for these verbs before it signs the user's request.
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate, administer]}
@@ -906,7 +906,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-observer
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 # The CA asks for these verbs before it signs the user's request.
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
@@ -926,7 +926,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
@@ -935,7 +935,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 # The placement webhook watches the cluster, warns about pods that cannot fail over, and publishes its certificate.
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
@@ -953,7 +953,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-viewer
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view]}
 ---
@@ -964,7 +964,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-operator
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [clusters], verbs: [view, operate]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, create, patch]}
@@ -978,7 +978,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-backups
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get, list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
@@ -996,7 +996,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
   name: holdfast-backup-operator
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [holdfast.dev], resources: [backupschedules], verbs: [patch]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [create]}
@@ -1006,7 +1006,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-failover
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-failover}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1016,7 +1016,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-provisioner
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-provisioner}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1026,7 +1026,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-ca
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca}
 subjects:
 - {kind: ServiceAccount, name: holdfast-ca, namespace: holdfast-system}
@@ -1036,7 +1036,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-ca-client
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-ca-client}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1047,7 +1047,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-node
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -1057,7 +1057,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-web
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-web}
 subjects:
 - {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
@@ -1067,7 +1067,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
   name: holdfast-backups
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: holdfast-backups}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1080,7 +1080,7 @@ kind: Role
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
@@ -1094,7 +1094,7 @@ kind: Role
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
 - {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics], verbs: [get, update]}
@@ -1107,7 +1107,7 @@ kind: Role
 metadata:
   name: holdfast-ca-client
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
 ---
@@ -1119,7 +1119,7 @@ kind: Role
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
@@ -1134,7 +1134,7 @@ kind: Role
 metadata:
   name: holdfast-relay
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [pods], verbs: [get, list]}
 - {apiGroups: [""], resources: [pods/exec], verbs: [create, get]}
@@ -1147,7 +1147,7 @@ kind: Role
 metadata:
   name: holdfast-guard
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-guard], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-guard], verbs: [get, patch]}
@@ -1161,7 +1161,7 @@ kind: Role
 metadata:
   name: holdfast-drain
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-guard], verbs: [get, patch]}
 - {apiGroups: [""], resources: [pods], verbs: [get, delete]}
@@ -1172,7 +1172,7 @@ kind: Role
 metadata:
   name: holdfast-backups
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [batch], resources: [jobs], verbs: [list, create, delete]}
 - {apiGroups: [""], resources: [podtemplates], resourceNames: [holdfast-mover], verbs: [get]}
@@ -1188,7 +1188,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-controller}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1200,7 +1200,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-ca}
 subjects:
 - {kind: ServiceAccount, name: holdfast-ca, namespace: holdfast-system}
@@ -1211,7 +1211,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-ca-client
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-ca-client}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1223,7 +1223,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-node}
 subjects:
 - {kind: ServiceAccount, name: holdfast-node, namespace: holdfast-system}
@@ -1234,7 +1234,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-guard
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-guard}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1245,7 +1245,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-drain
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-drain}
 subjects:
 - {kind: ServiceAccount, name: holdfast-web, namespace: holdfast-system}
@@ -1256,7 +1256,7 @@ kind: RoleBinding
 metadata:
   name: holdfast-backups
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: holdfast-backups}
 subjects:
 - {kind: ServiceAccount, name: holdfast-controller, namespace: holdfast-system}
@@ -1269,7 +1269,7 @@ kind: Service
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
   # Each pod keeps its own history of volume statistics.
@@ -1283,7 +1283,7 @@ kind: Service
 metadata:
   name: holdfast-placement
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
   ports:
@@ -1299,7 +1299,7 @@ kind: DaemonSet
 metadata:
   name: holdfast-devices
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: devices}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
   updateStrategy: {type: OnDelete}
@@ -1315,7 +1315,7 @@ spec:
       automountServiceAccountToken: false
       containers:
       - name: fd-store
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/fd-store, --socket, /var/lib/holdfast/fd-store.sock, --grace-seconds, "120"]
@@ -1335,7 +1335,7 @@ kind: DaemonSet
 metadata:
   name: holdfast-node
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: node}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: node}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: node}}
   # One node at a time. A node's pod becomes ready only when its replicas are in sync again.
@@ -1360,7 +1360,7 @@ spec:
       terminationGracePeriodSeconds: 30
       initContainers:
       - name: join
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --kubelet-directory, /var/lib/kubelet, --frontend, auto]
@@ -1380,7 +1380,7 @@ spec:
         - {name: pools, mountPath: /etc/holdfast, readOnly: true}
       containers:
       - name: replicator
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-handover, replicator, "--", /usr/bin/replicator, --config, /config/replicator.toml, --frontend, auto, --log, "info"]
@@ -1416,7 +1416,7 @@ spec:
         - {name: dev, mountPath: /dev}
         - *config
       - name: csi-node
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         # --alpha enables the volume health calls, which kubelet uses from Kubernetes 1.37.
@@ -1447,7 +1447,7 @@ spec:
         - {name: tmp, mountPath: /tmp}
         - {name: registration, mountPath: /registration}
       - name: certificates
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, /var/lib/holdfast, --renew]
@@ -1476,7 +1476,7 @@ kind: Deployment
 metadata:
   name: holdfast-ca
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: ca}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: ca}
 spec:
   replicas: 2
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: ca}}
@@ -1503,7 +1503,7 @@ spec:
       tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"},{"key":"holdfast.dev/fenced","operator":"Exists"},{"effect":"NoExecute","key":"node.kubernetes.io/not-ready","operator":"Exists","tolerationSeconds":20},{"effect":"NoExecute","key":"node.kubernetes.io/unreachable","operator":"Exists","tolerationSeconds":20}]
       containers:
       - name: ca
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -1517,7 +1517,7 @@ kind: Deployment
 metadata:
   name: holdfast-controller
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: controller}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: controller}
 spec:
   replicas: 3
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
@@ -1544,7 +1544,7 @@ spec:
       tolerations: [{"key":"node-role.kubernetes.io/control-plane","operator":"Exists"},{"key":"node-role.kubernetes.io/master","operator":"Exists"},{"key":"CriticalAddonsOnly","operator":"Exists"}]
       containers:
       - name: controller
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command:
@@ -1577,7 +1577,7 @@ spec:
           timeoutSeconds: 5
           failureThreshold: 63
       - name: csi-controller
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         command:
@@ -1640,7 +1640,7 @@ kind: Deployment
 metadata:
   name: holdfast-web
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0", app.kubernetes.io/component: web}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: web}
 spec:
   replicas: 3
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}}
@@ -1669,7 +1669,7 @@ spec:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
       containers:
       - name: web
-        image: localhost/holdfast:0.3.0
+        image: localhost/holdfast:0.4.0
         imagePullPolicy: IfNotPresent
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -1713,7 +1713,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: MutatingWebhookConfiguration
 metadata:
   name: holdfast-placement
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 webhooks:
 - name: placement.holdfast.dev
   admissionReviewVersions: [v1]
@@ -1765,7 +1765,7 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
   name: csi.holdfast.dev
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   # No VolumeAttachment objects are needed: Holdfast itself decides which node may write, and NodeStageVolume waits until a down node is fenced. A failover therefore does not wait for Kubernetes' 6-minute detach timeout.
   attachRequired: false
@@ -1783,7 +1783,7 @@ kind: PodTemplate
 metadata:
   name: holdfast-guard
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 template:
   metadata:
     labels: {"app.kubernetes.io/component":"guard","app.kubernetes.io/name":"holdfast"}
@@ -1799,7 +1799,7 @@ template:
     securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, seccompProfile: {type: RuntimeDefault}}
     containers:
     - name: guard
-      image: localhost/holdfast:0.3.0
+      image: localhost/holdfast:0.4.0
       imagePullPolicy: IfNotPresent
       command: [/usr/bin/holdfast-controller, guard, $(HOLDFAST_PLACEMENT_SERVICE_HOST)]
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
@@ -1814,7 +1814,7 @@ kind: PodTemplate
 metadata:
   name: holdfast-mover
   namespace: holdfast-system
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 template:
   metadata:
     labels: {"app.kubernetes.io/component":"mover","app.kubernetes.io/name":"holdfast"}
@@ -1838,7 +1838,7 @@ template:
     volumes: [{name: certificate}, {name: secret}]
     containers:
     - name: mover
-      image: localhost/holdfast:0.3.0
+      image: localhost/holdfast:0.4.0
       imagePullPolicy: IfNotPresent
       terminationMessagePolicy: FallbackToLogsOnError
       command: [/usr/bin/holdfast, --credentials=/certificate/credentials.pem, backup]
@@ -1857,7 +1857,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-signing-requests
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -1875,7 +1875,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-secrets
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -1898,7 +1898,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-registry
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -1975,7 +1975,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-relay
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -2005,7 +2005,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-budgets
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2023,7 +2023,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-taint
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2048,7 +2048,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-volumes
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2087,7 +2087,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-claims
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2114,7 +2114,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-leases
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2132,7 +2132,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-webhooks
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2166,7 +2166,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-pod-deletion
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2195,7 +2195,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-guards
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2208,10 +2208,10 @@ spec:
   - {name: pod, expression: dyn(object)}
   - {name: container, expression: "variables.pod.spec.containers[0]"}
   validations:
-  - message: the pod must have one container, with the image localhost/holdfast:0.3.0
+  - message: the pod must have one container, with the image localhost/holdfast:0.4.0
     expression: >-
       size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
-      variables.container.image == "localhost/holdfast:0.3.0"
+      variables.container.image == "localhost/holdfast:0.4.0"
   - message: the pod must have no service account and no token
     expression: >-
       variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
@@ -2272,7 +2272,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-jobs
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2292,7 +2292,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
   name: holdfast-movers
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   failurePolicy: Fail
   matchConditions:
@@ -2304,10 +2304,10 @@ spec:
   - {name: pod, expression: dyn(object.spec.template)}
   - {name: container, expression: "variables.pod.spec.containers[0]"}
   validations:
-  - message: the pod must have one container, with the image localhost/holdfast:0.3.0
+  - message: the pod must have one container, with the image localhost/holdfast:0.4.0
     expression: >-
       size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
-      variables.container.image == "localhost/holdfast:0.3.0"
+      variables.container.image == "localhost/holdfast:0.4.0"
   - message: the pod must have no service account and no token
     expression: >-
       variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
@@ -2373,7 +2373,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-signing-requests
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-signing-requests
   validationActions: [Deny]
@@ -2385,7 +2385,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-secrets
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-secrets
   validationActions: [Deny]
@@ -2397,7 +2397,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-registry
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-registry
   validationActions: [Deny]
@@ -2407,7 +2407,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-relay
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-relay
   validationActions: [Deny]
@@ -2417,7 +2417,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-budgets
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-budgets
   validationActions: [Deny]
@@ -2427,7 +2427,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-taint
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-taint
   validationActions: [Deny]
@@ -2437,7 +2437,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-volumes
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-volumes
   validationActions: [Deny]
@@ -2447,7 +2447,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-claims
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-claims
   validationActions: [Deny]
@@ -2457,7 +2457,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-leases
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-leases
   validationActions: [Deny]
@@ -2467,7 +2467,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-webhooks
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-webhooks
   validationActions: [Deny]
@@ -2477,7 +2477,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-pod-deletion
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-pod-deletion
   validationActions: [Deny]
@@ -2487,7 +2487,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-guards
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-guards
   validationActions: [Deny]
@@ -2497,7 +2497,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-jobs
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-jobs
   validationActions: [Deny]
@@ -2507,7 +2507,7 @@ apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
   name: holdfast-movers
-  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.3.0"}
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 spec:
   policyName: holdfast-movers
   validationActions: [Deny]

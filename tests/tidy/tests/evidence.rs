@@ -18,7 +18,7 @@ fn text_of(output: &Output) -> String {
 
 /// Three crates, of which `top` depends on `base`, and a suite whose second part runs `$FAULT`.
 const SETUP: &str = r#"
-mkdir -p scripts docs target tests/evidence {top,base,other}/src
+mkdir -p scripts docs target tests/evidence {top,base,other}/{src,tests}
 cp "$SOURCE/scripts/prove" scripts/
 cp "$SOURCE/docs/reliability.md" docs/
 cp "$SOURCE"/{.gitignore,rust-toolchain.toml} .
@@ -36,7 +36,7 @@ done
 echo 'dependencies.base.path = "../base"' >>top/Cargo.toml
 cargo generate-lockfile --offline
 cat >tests/evidence/suites <<'END'
-suite seeds parts=3 crates=top about=all counts='/ seeds/p' build='${BUILD:-}' \
+suite seeds parts=3 crates=top paths=top/tests about=all counts='/ seeds/p' build='${BUILD:-}' \
   run='printf $part >>target/ran; [ $part != 2 ] || eval "${FAULT:-}"; echo 700 seeds, 0 lost'
 END
 git init
@@ -132,6 +132,10 @@ fn record_is_current_until_its_code_or_its_command_changes() {
     let repository = Repository::new("stale");
     repository.succeeds("scripts/prove; touch top/README.md other/new; git add .; git commit -m a");
     repository.succeeds("sed -i s/0.1.0/0.2.0/ Cargo.toml Cargo.lock; scripts/prove --status");
+    // Tests count only if the suite names them.
+    repository.succeeds("touch base/tests/new.rs base/src/tests.rs; scripts/prove --status");
+    repository.fails("touch top/tests/new.rs; scripts/prove --status");
+    repository.succeeds("git clean --force");
     for change in [
         "sed -i s/700/800/ tests/evidence/suites",
         "echo '[profile.dev]' >>Cargo.toml",

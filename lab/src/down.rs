@@ -131,9 +131,15 @@ fn end_processes(namespaces: &[String], failures: &mut Failures) {
 
 /// Unmounts and frees everything below `dir`.
 fn release_storage(dir: &Path, failures: &mut Failures) {
+    // If `dir` is on an emulated disk, which has ended by now, only the mount table names its volumes.
+    let mounted = failures.note(mounts_below(dir, &[])).unwrap_or_default();
+    let below = |device: &LoopDevice| {
+        device.is_below(dir)
+            || device.is_orphan_of(dir)
+            || mounted.iter().any(|mount| device.is_orphan_of_mount(&mount.point))
+    };
     // List the devices before unmounting: the kernel reports backing files relative to current
     // mounts.
-    let below = |device: &LoopDevice| device.is_below(dir) || device.is_orphan_of(dir);
     let found = with_stacked(failures.note(loop_devices()).unwrap_or_default(), below);
     let devices: Vec<PathBuf> = found.iter().map(|device| device.device.clone()).collect();
     let mounts = failures.note(mounts_below(dir, &devices)).unwrap_or_default();

@@ -112,8 +112,18 @@ impl LoopDevice {
             places.extend((1..=MAX_NODES).map(|name| format!("n{name}/{installed}")));
             places.push(installed);
         }
-        // A FUSE mount whose server is dead fails stat(2), but it exists.
-        places.iter().any(|place| dir.join(place).try_exists().unwrap_or(true))
+        // A FUSE mount whose server is dead fails stat(2), but it exists. A filesystem whose disk is
+        // dead may return EIO for any name, also for the volume of another lab.
+        places.iter().any(|place| match dir.join(place).try_exists() {
+            Ok(exists) => exists,
+            Err(error) => error.raw_os_error() != Some(nix::libc::EIO),
+        })
+    }
+
+    /// Whether this is an orphan of the volume whose FUSE filesystem is mounted at `point`.
+    pub(crate) fn is_orphan_of_mount(&self, point: &Path) -> bool {
+        self.orphaned()
+            .is_some_and(|(volume, node)| point.ends_with(format!("n{node}/data/fuse/{volume}")))
     }
 
     /// Whether it is the pool of a lab, known by the file's name.
@@ -164,6 +174,9 @@ mod tests {
         assert!(orphan.is_orphan() && !orphan.is_orphan_of(Path::new("/l")));
         let dir = tempfile::tempdir().unwrap();
         let mount = dir.path().join("n2/data/fuse/b4d60ab3-1844-4d50-9e60-975883e5f5d5");
+        assert!(orphan.is_orphan_of_mount(&mount));
+        let other_volume = mount.with_file_name("00000000-1844-4d50-9e60-975883e5f5d5");
+        assert!(!orphan.is_orphan_of_mount(&other_volume));
         std::fs::create_dir_all(mount).unwrap();
         assert!(orphan.is_orphan_of(dir.path()));
         assert_eq!(parse("").unwrap(), []);

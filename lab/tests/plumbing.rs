@@ -83,6 +83,38 @@ fn cut_node_is_unreachable_until_healed_and_down_removes_everything() {
     assert!(!Registry::default().list().unwrap().contains_key(&layout.number));
 }
 
+/// Leaves what a killed replicator does whose data directory is on an emulated disk: a volume's mount,
+/// and a device that was attached in a mount namespace that is gone. Returns its backing file.
+fn leave_orphan(layout: &Layout) -> String {
+    let volume = uuid::Uuid::new_v4();
+    let data = layout.data_dir(1);
+    fs::create_dir_all(&data).unwrap();
+    fs::write(layout.system_file(1), "").unwrap();
+    let script = format!(
+        "mount -t tmpfs tmpfs $0; point=$0/fuse/{volume}
+         mkdir -p $point; mount -t tmpfs tmpfs $point; truncate -s 1M $point/{volume}.1
+         unshare --mount losetup --find $point/{volume}.1"
+    );
+    exec::run("sh", &["-ec", &script, data.to_str().unwrap()]).unwrap();
+    format!("/{volume}.1")
+}
+
+#[test]
+fn down_detaches_the_volumes_of_a_mounted_data_directory_and_none_of_another_lab() {
+    let is_attached = |file: &str| {
+        pool::loop_devices().unwrap().iter().any(|device| device.backing.as_deref() == Some(file))
+    };
+    let lab = claim("own");
+    let other_lab = claim("other");
+    let own = leave_orphan(&lab.0);
+    let other = leave_orphan(&other_lab.0);
+    assert!(is_attached(&own));
+
+    down::lab(&lab.0).unwrap();
+    assert!(!is_attached(&own));
+    assert!(is_attached(&other));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn ledger_follows_postgres_to_another_node() {
     let lab = claim("pg");

@@ -124,9 +124,11 @@ async fn measure(plan: &Plan) -> Results {
 }
 
 pub async fn run(arguments: Arguments) -> Result<()> {
+    let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease")?;
+    let cores = std::thread::available_parallelism()?.get();
     // The source may change during a run.
     let page = match &arguments.page {
-        Some(file) => Some((file, page::setup(arguments.rounds())?)),
+        Some(file) => Some((file, page::setup(arguments.rounds(), &kernel, cores)?)),
         None => None,
     };
     let mut profiles = BTreeMap::new();
@@ -136,8 +138,8 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         profiles.insert(hardware, measure(&arguments.plan(hardware)).await);
     }
     let setup = json!({
-        "kernel": std::fs::read_to_string("/proc/sys/kernel/osrelease")?.trim(),
-        "cores": std::thread::available_parallelism()?,
+        "kernel": kernel.trim(),
+        "cores": cores,
         "rounds": arguments.rounds(),
         "disk_bytes": arguments.gib << 30,
         "took_seconds": begun.elapsed().as_secs(),

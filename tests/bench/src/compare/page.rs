@@ -19,15 +19,13 @@ const COLUMNS: [(Contender, &str); 5] = [
 ];
 
 /// Describes the source in the current directory, the build and this machine, as a Markdown list.
-pub fn setup(rounds: u32) -> Result<String> {
+pub fn setup(rounds: u32, kernel: &str, cores: usize) -> Result<String> {
     let date = run("date", &["--utc", "+%F"])?;
     let commit = run("git", &["describe", "--always", "--dirty", "--exclude=*"])?;
     let programs = daemons::programs()?;
     let profile = programs.file_name().unwrap_or_default().display();
     let processors = fs::read_to_string("/proc/cpuinfo")?;
     let model = processors.lines().find_map(|line| line.strip_prefix("model name\t: "));
-    let cores = std::thread::available_parallelism()?;
-    let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let kernel: Vec<&str> = kernel.split('.').take(2).collect();
     Ok(format!(
         "- The {profile} build of the replicator at commit {}, on {}, in {rounds} rounds.\n\

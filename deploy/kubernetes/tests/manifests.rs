@@ -459,6 +459,7 @@ fn typos_and_invalid_values_are_refused_by_name() {
         ("snapshots.metadata=true", "snapshots.enabled"),
         ("resources.replicatr={}", "replicatr"),
         ("resources.replicator.limit={}", "limit"),
+        ("networkPolicies=null", "--reset-then-reuse-values"),
         ("initialVoters=2", "initialVoters"),
         ("timeoutSeconds.link=5", "link < node"),
         (r#"directory="relative""#, "directory"),

@@ -1,3 +1,7 @@
+{{- /* Helm renders the last template first, so holdfast.validate would be too late for this. */}}
+{{- if not .Values.networkPolicies }}
+  {{- fail "networkPolicies is missing: --reuse-values drops the defaults of a newer chart; use --reset-then-reuse-values" }}
+{{- end }}
 {{- if .Values.networkPolicies.enabled }}
 # Closes all ports of Holdfast's pods except those below. A port's name matches only the pods that declare it, so the CA, the guards and
 # the movers accept no connection but kubelet's probes. NetworkPolicies do not apply to holdfast-node, which uses the host's network.

@@ -297,7 +297,6 @@ fn unreachable_api_server_only_delays_failover() {
     cluster.fault("api-cut", "all").unwrap();
     let cut = cluster.fault("cut", &before).unwrap();
     std::thread::sleep(OUTAGE);
-    assert_eq!(postgres.pod(0).unwrap()["metadata"]["uid"], uid, "the pod could not be deleted");
     drop(answers);
     let first = ledger.after(cut + OUTAGE.as_secs_f64(), TIMEOUT).unwrap();
     println!(

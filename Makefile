@@ -59,10 +59,12 @@ csi-sanity:
 	scripts/nextest test --test e2e csi_sanity::
 
 # The External Storage suite of Kubernetes, on a temporary cluster (docs/csi.md): `make conformance FOCUS=topology JOBS=4`.
+# Without FOCUS, the specs of shared volumes follow on a second cluster.
 conformance:
-	./scripts/prerequisites conformance
+	./scripts/prerequisites cluster conformance
 	$(programs)
 	./scripts/conformance
+	$(if $(FOCUS),,JOBS=1 ./scripts/conformance shared)
 
 # PostgreSQL under random faults: `make soak ROUNDS=500 SEED=7`. WORKLOAD=volumes: snapshots, clones, backups and moves instead.
 # WORKLOAD=shares: locks and renames on a shared volume.

@@ -129,10 +129,10 @@ fn event_message(before: &HealthLabels, after: &HealthLabels) -> Option<String> 
         same if same == before.health => return None,
         HEALTHY if !before.health.is_empty() => "The volume is healthy again",
         "ReplicasMissing" => {
-            "The volume is usable. Missing replicas are rebuilt automatically on nodes with free space: see `kubectl holdfast status`"
+            "The volume is usable. Missing replicas are rebuilt automatically on nodes with free space: see `holdfast status`"
         }
         "NoInSyncReplicaReachable" => {
-            "The volume cannot be used until a node with its latest data is back: see `kubectl holdfast status`"
+            "The volume cannot be used until a node with its latest data is back: see `holdfast status`"
         }
         "AllInSyncReplicasFailed" => {
             "All replicas with the latest data have failed: restore the volume from a backup"

@@ -162,7 +162,7 @@ pub async fn review_eviction(
         Answer::Allow(warning) => request.allow(warning),
         Answer::Refuse(reason) => {
             let message = format!(
-                "the drain waits because {reason}. `kubectl holdfast status` shows what is missing. \
+                "the drain waits because {reason}. `holdfast status` shows what is missing. \
                  To drain anyway, run `kubectl delete pod -n {} {}`",
                 drains.namespace, request.name
             );

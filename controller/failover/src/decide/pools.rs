@@ -36,7 +36,7 @@ impl Round<'_> {
         for (node, pool) in up.flat_map(|node| node.pools.iter().map(move |pool| (node, pool))) {
             let Some((reason, what)) = trouble(pool) else { continue };
             let text = format!(
-                "The storage pool of node {} {what}. `kubectl holdfast status` names what takes the space, and how to free it",
+                "The storage pool of node {} {what}. `holdfast status` names what takes the space, and how to free it",
                 pool.label(&node.name, &node.pools),
             );
             let view = observed.nodes.get(&node.name).cloned().unwrap_or_default();

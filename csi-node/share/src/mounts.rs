@@ -93,7 +93,6 @@ pub async fn mount_nfs(
 }
 
 /// Sets the read-ahead of the NFS filesystems that use `network`. No mount option does that.
-/// An administrator, or the udev rule of nfs-utils, may change it afterwards.
 pub fn raise_read_ahead(network: &Network) -> io::Result<()> {
     for DeviceNumber { major, minor } in nfs_devices(network)? {
         let file = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");

@@ -295,6 +295,8 @@ impl Session {
                 () = self.watch_stall() => return,
             }
             self.stalled.store(false, Ordering::Relaxed);
+            // The udev rule of nfs-utils may reset it after the mount, which has reported any error.
+            let _ = mounts::raise_read_ahead(&self.endpoint.network);
             if let Ok(Err(_)) = timeout(KEEPALIVE_INTERVAL, link.changed()).await {
                 return;
             }

@@ -44,6 +44,7 @@ async fn no_acknowledged_row_is_lost_under_faults() {
 /// The database gets ENOSPC whichever replica's pool is full, and recovers once there is free
 /// space. This runs on ext4 and XFS, which react differently.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn no_acknowledged_row_is_lost_when_a_pool_runs_full() {
     let full = FAULTS.iter().copied().filter(|fault| fault.kind == FaultKind::Full);
     let full: Vec<Fault> = full.collect();

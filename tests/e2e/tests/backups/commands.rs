@@ -23,6 +23,7 @@ fn round_trip(site: &Site) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn s3_servers_store_backups_that_restic_restores() {
     let mut site = Site::new(32).await;
     site.write(0, 20);

@@ -11,6 +11,7 @@ fn sql(mariadb: &StatefulSet<'_>, ordinal: u32, statement: &str) -> String {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn mariadb_keeps_its_rows_through_probes_deletions_drains_and_scaling() {
     let test = "mariadb_keeps_its_rows_through_probes_deletions_drains_and_scaling";
     let Some(cluster) = Fixture::with_image(test, "localhost/mariadb:lab") else { return };
@@ -50,6 +51,7 @@ fn mariadb_keeps_its_rows_through_probes_deletions_drains_and_scaling() {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn consul_regains_quorum_and_data_after_pods_are_deleted() {
     let test = "consul_regains_quorum_and_data_after_pods_are_deleted";
     let Some(cluster) = Fixture::with_image(test, "localhost/consul:lab") else { return };

@@ -12,6 +12,7 @@ const UPTIME: Duration = Duration::from_secs(5);
 /// Consul does not sync its node id or its list of peers, so it depends on Holdfast's periodic
 /// sync.
 #[test]
+#[ignore = "only in `make prove`"]
 fn consul_survives_node_failure_right_after_startup() {
     let test = "consul_survives_node_failure_right_after_startup";
     let Some(cluster) = Fixture::with_image(test, "localhost/consul:lab") else { return };

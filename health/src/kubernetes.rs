@@ -27,6 +27,8 @@ pub const NAME_LABEL: &str = "app.kubernetes.io/name";
 pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// The key of the label that names the operator of a claim.
 pub const MANAGER_LABEL: &str = "app.kubernetes.io/managed-by";
+/// The annotation of a claim that names the node for which its volume is to be created.
+pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 /// Objects and container logs. Empty without Kubernetes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -48,6 +50,15 @@ pub struct LogTail {
     pub container: String,
     /// The lines, oldest first.
     pub log: String,
+}
+
+impl LogTail {
+    /// The last line, or the error about a wrong argument, after which a program prints its usage.
+    #[must_use]
+    pub fn last_message(&self) -> Option<&str> {
+        let wrong_argument = self.log.lines().rfind(|line| line.starts_with("error: "));
+        wrong_argument.or_else(|| self.log.trim().lines().last())
+    }
 }
 
 impl Kubernetes {

@@ -55,7 +55,7 @@ pub fn explain(pods: &[Pod], kubernetes: &Kubernetes) -> Vec<(String, String)> {
         let node = node_name(pod);
         let own = |path: &str| path.split('/').next() == Some(name);
         let tails = kubernetes.log_tails.iter().filter(|tail| own(&tail.container));
-        let last_line = tails.filter_map(|tail| tail.log.trim().lines().last());
+        let last_line = tails.filter_map(|tail| tail.last_message());
         let last_line = last_line.max_by_key(|line| ErrorCode::find(line).is_some());
         let reason = creation_error(pod)
             .or_else(|| last_line.map(str::to_owned))
@@ -99,6 +99,18 @@ mod tests {
     use crate::kubernetes::LogTail;
     use crate::{Condition, assess};
     use serde_json::json;
+
+    #[test]
+    fn wrong_argument_is_named_instead_of_the_hint_that_follows_it() {
+        let pod = serde_json::from_value(json!({"metadata": {"name": "node"}})).expect("a pod");
+        let log = "error: unexpected argument '--fast' found\n\nUsage: replicator\n\n\
+                   For more information, try '--help'.\n";
+        let tail =
+            LogTail { node: "n1".into(), container: "node/replicator".into(), log: log.into() };
+        let kubernetes = Kubernetes { log_tails: vec![tail], ..Kubernetes::default() };
+        let found = explain(&[pod], &kubernetes);
+        assert!(found[0].1.contains("'--fast'"), "{found:?}");
+    }
 
     #[test]
     fn status_names_the_node_that_the_others_wait_for() {

@@ -196,10 +196,9 @@ impl Case<'_> {
         let member = self.seen.node(name).map(|node| node.node);
         let mut lines = Vec::new();
         for tail in self.kubernetes.log_tails.iter().filter(|tail| tail.node == name) {
-            let newest_first = tail.log.lines().rev();
-            lines.extend(
-                newest_first.map(|line| format!("{} is not ready: {line}", tail.container)),
-            );
+            for line in tail.last_message().into_iter().chain(tail.log.lines().rev()) {
+                lines.push(format!("{} is not ready: {line}", tail.container));
+            }
         }
         // These are the logs of Holdfast's own pods, so only error codes are interpreted.
         let coded = lines.iter().find(|line| ErrorCode::find(line).is_some());

@@ -11,7 +11,7 @@ use client::api::VolumeState;
 use client::backup::RESTORE_ANNOTATION;
 use client::credentials::Subject;
 use health::binding::handle;
-use health::kubernetes::class_name;
+use health::kubernetes::{SELECTED_NODE, class_name};
 use health::restores::temporary_claim;
 use k8s::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -20,8 +20,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use resources::ResourceExt as _;
 use resources::meta::{annotation, name, uid};
 use std::collections::BTreeMap;
-
-pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 
 pub fn name_for(owner: &impl Kind) -> String {
     temporary_claim(uid(owner))

@@ -18,7 +18,7 @@ use std::time::Duration;
 /// The most logs fetched concurrently.
 const MAX_CONCURRENT_LOGS: usize = 8;
 /// The lines that are fetched of the log of a container that is not ready.
-const LOG_TAIL_LINES: u32 = 5;
+const LOG_TAIL_LINES: u32 = 8;
 /// The timeout for those lines is short, because the container's node may be hung.
 const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -2,7 +2,7 @@
 
 use super::{Case, Finding, unschedulable, waits_for_stork};
 use crate::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
-use crate::kubernetes::{class_name, parameter, requested_size};
+use crate::kubernetes::{SELECTED_NODE, class_name, parameter, requested_size};
 use crate::observation::size;
 use crate::restores::PROGRESS_ANNOTATION;
 use crate::{paths, table};
@@ -30,17 +30,24 @@ impl Case<'_> {
         messages.retain(|message| !table::NO_CLASS.explains(message));
         let had_errors = !messages.is_empty();
         messages.retain(|message| !self.is_superseded(message));
-        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer") {
+        let mut is_unschedulable = false;
+        // Once the scheduler has selected a node, it waits for the volume, and leaves its last
+        // refusal in the pod's status.
+        if class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
+            && annotation(claim, SELECTED_NODE).is_none()
+        {
             let Some(pod) = self.kubernetes.users(&name).next() else {
                 return Finding::new(table::NO_CONSUMER, "no pod uses it");
             };
             if let Some(found) = waits_for_stork(pod) {
                 return found;
             }
-            messages.extend(unschedulable(pod));
+            let refusal = self.kubernetes.users(&name).find_map(unschedulable);
+            is_unschedulable = refusal.is_some();
+            messages.extend(refusal);
         }
         if let Some(progress) = annotation(claim, PROGRESS_ANNOTATION)
-            && !self.kubernetes.users(&name).any(|pod| unschedulable(pod).is_some())
+            && !is_unschedulable
         {
             return Finding::new(table::AWAITS_RESTORE, progress);
         }

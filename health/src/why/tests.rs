@@ -219,6 +219,32 @@ fn claim_that_waits_for_its_target_is_not_blamed_on_the_controller() {
 }
 
 #[test]
+fn scheduler_is_blamed_only_while_the_claim_waits_for_a_node() {
+    let restore = "cannot restore yet: the target is unreachable";
+    let refusal = "0/3 nodes are available";
+    for (mode, selected_node, expected) in [
+        ("WaitForFirstConsumer", None, refusal),
+        ("WaitForFirstConsumer", Some("n1"), restore),
+        ("Immediate", None, restore),
+    ] {
+        let mut kubernetes = shop();
+        kubernetes.objects[0]["volumeBindingMode"] = json!(mode);
+        let mut waiting = claim("restored", "two", "");
+        let annotations = &mut waiting["metadata"]["annotations"];
+        annotations[crate::restores::PROGRESS_ANNOTATION] = json!(restore);
+        if let Some(node) = selected_node {
+            annotations["volume.kubernetes.io/selected-node"] = json!(node);
+        }
+        let mut pod = pod("app", "", "Pending", "restored");
+        pod["status"]["conditions"] =
+            json!([{ "type": "PodScheduled", "status": "False", "message": refusal }]);
+        kubernetes.objects.extend([waiting, pod]);
+        let found = why(&healthy(), &kubernetes, "app").unwrap().finding.unwrap();
+        assert!(found.facts.contains(expected), "{mode}, {selected_node:?}: {found:?}");
+    }
+}
+
+#[test]
 fn pause_that_has_ended_is_not_a_problem() {
     for (code, shown) in [(ErrorCode::IoPaused, false), (ErrorCode::FilesystemDamaged, true)] {
         let mut seen = healthy();

@@ -60,6 +60,10 @@ pub fn failure(job: &Job, pod: Option<&Pod>, target: &BackupTarget) -> Error {
     let cause = match log.rsplit_once("holdfast: ") {
         Some((_, last)) => last.trim(),
         None if is_late => "the data mover has not finished in time; check that the target answers",
+        // Its node may be gone, or another controller has deleted the Job to try again.
+        None if pod.and_then(exit_status).is_none() => {
+            "the data mover has failed, and its log is gone"
+        }
         None => "the data mover was killed",
     };
     // The mover sees only the files of the Secret, and cannot know its name.

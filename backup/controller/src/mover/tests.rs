@@ -42,6 +42,16 @@ fn old_job_whose_pod_was_evicted_has_not_failed() {
 }
 
 #[test]
+fn mover_is_called_killed_only_if_its_end_is_known() {
+    let container = json!({ "state": { "terminated": { "exitCode": 137 } } });
+    let killed: Pod = parse(json!({ "status": { "containerStatuses": [container] } }));
+    for (pod, expected) in [(Some(&killed), "was killed"), (None, "log is gone")] {
+        let message = failure(&Job::default(), pod, &BackupTarget::default()).to_string();
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
 fn mover_prefers_the_nodes_with_most_of_its_data() {
     let [one, two, three] = ["one", "two", "three"].map(String::from);
     let target = BackupTarget::default();

@@ -135,7 +135,7 @@ fn record_is_current_until_its_code_or_its_command_changes() {
     // Tests count only if the suite names them.
     repository.succeeds("touch base/tests/new.rs base/src/tests.rs; scripts/prove --status");
     repository.fails("touch top/tests/new.rs; scripts/prove --status");
-    repository.succeeds("git clean --force");
+    repository.succeeds("git clean --force -d");
     for change in [
         "sed -i s/700/800/ tests/evidence/suites",
         "echo '[profile.dev]' >>Cargo.toml",

@@ -1,7 +1,7 @@
 //! Runs the crash tests of the pool and the Raft log from the command line:
 //!
 //! ```sh
-//! cargo run --release -p crash -- --seed-start 1 --images 5000000
+//! cargo run --release -p crash -- --seed-start 1 --images 1000000
 //! ```
 #![forbid(unsafe_code)]
 
@@ -22,7 +22,7 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     seed_start: u64,
-    /// Stop once this many disk images have been checked.
+    /// Stop once this many images of pools have been checked. Those of Raft logs do not count.
     #[arg(long, default_value_t = 250_000)]
     images: u64,
     /// Instead of power cuts, inject this many faults into pools: bit rot, lost writes and
@@ -89,10 +89,10 @@ fn main() -> ExitCode {
                 while done.load(Ordering::Relaxed) < arguments.images {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     let mut tally = run(seed, plan);
+                    done.fetch_add(tally.images, Ordering::Relaxed);
                     let log = raft::run(seed, RaftPlan::DEFAULT);
                     raft_images.fetch_add(log.images, Ordering::Relaxed);
                     tally.add(log);
-                    done.fetch_add(tally.images, Ordering::Relaxed);
                     for loss in &tally.losses {
                         println!("{loss}");
                     }

@@ -1,14 +1,13 @@
 //! Pods are placed with their volumes: rollouts complete, and no pod stays pinned to a node on
 //! which it cannot run.
+//!
+//! The API server waits only one second for the webhook, which a busy machine can miss many times in
+//! a row. So the scenarios create pods until the webhook has placed one.
 
 use kubernetes::deployment::{deployment, pods, rolled_out};
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{TIMEOUT, poll};
 use serde_json::Value;
-
-/// How many pods may be created until the webhook has placed one. The API server waits only one
-/// second for the webhook, which a busy machine can miss.
-const TRIES: usize = 20;
 
 fn delete(namespace: &Namespace, pod: &Value) {
     let name = pod["metadata"]["name"].as_str().unwrap();
@@ -28,22 +27,18 @@ fn rollout_completes_on_the_attached_node() {
     let node = pods(&cluster, &namespace).unwrap()[0]["spec"]["nodeName"].clone();
     // The webhook does not send pods to a cordoned node, so keep other scenarios from cordoning.
     let _none = cluster.cordons();
-    let mut placed = 0;
-    for _ in 0..TRIES {
+    let roll_out = || {
         cluster.kubectl(&["rollout", "restart", "deployment/web", "-n", &namespace.name]).unwrap();
         rolled_out(&cluster, &namespace).unwrap();
         let now = pods(&cluster, &namespace).unwrap().pop().unwrap();
-        assert_eq!(now["spec"]["nodeName"], node);
         // If the webhook timed out, the rollout must still end on the right node.
-        if !pinned_node(&now).is_null() {
-            assert_eq!(*pinned_node(&now), node);
-            placed += 1;
-        }
-        if placed == 3 {
-            break;
-        }
+        assert_eq!(now["spec"]["nodeName"], node);
+        pinned_node(&now).as_str().map(String::from)
+    };
+    for _ in 0..3 {
+        let pinned = poll(TIMEOUT, roll_out).expect("the webhook places a pod");
+        assert_eq!(node, pinned);
     }
-    assert_eq!(placed, 3, "pods placed by the webhook in {TRIES} rollouts");
 }
 
 /// The new pod cannot run on the old pod's node. It waits for the volume, and gets it before any
@@ -68,7 +63,7 @@ fn deployment_moves_to_selected_node_once_old_pod_is_deleted() {
     };
     poll(TIMEOUT, || at(&nodes[1])).expect("the new pod is scheduled on the selected node");
     let mut sent_back = 0;
-    let moved = (0..TRIES).any(|_| {
+    let moved = poll(TIMEOUT, || {
         let (_, old) = at(&nodes[0]).unwrap();
         // The webhook's cache may not show the deletion yet, but that is rare.
         if !pinned_node(&old).is_null() {
@@ -78,9 +73,10 @@ fn deployment_moves_to_selected_node_once_old_pod_is_deleted() {
         delete(&namespace, &old);
         let runs = |node: &&String| at(node).is_some_and(|(runs, _)| runs);
         let winner = poll(TIMEOUT, || nodes[..2].iter().find(runs));
-        *winner.expect("one of the pods gets the volume") == nodes[1]
+        let winner = winner.expect("one of the pods gets the volume");
+        (*winner == nodes[1]).then_some(())
     });
-    assert!(moved, "{TRIES} successors of the old pod took the volume");
+    moved.expect("the new pod gets the volume before a successor of the old one");
     rolled_out(&cluster, &namespace).unwrap();
     let now = pods(&cluster, &namespace).unwrap().pop().unwrap();
     assert_eq!(now["spec"]["nodeName"], nodes[1].as_str());
@@ -135,10 +131,9 @@ fn pod_pinned_to_unschedulable_node_is_recreated() {
     };
     let mut cordons = cluster.cordons();
     request_cpu("1000");
-    let waits = (0..TRIES).find_map(|_| {
+    let waits = poll(TIMEOUT, || {
         let unplaced = |pod: &Value| pod["spec"]["nodeName"].is_null();
-        let new = poll(TIMEOUT, || pods(&cluster, &namespace).ok()?.into_iter().find(unplaced));
-        let new = new.expect("a new pod is created");
+        let new = pods(&cluster, &namespace).ok()?.into_iter().find(unplaced)?;
         if pinned_node(&new).is_null() {
             delete(&namespace, &new);
             return None;

@@ -18,8 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 pub const POOL_BYTES: u64 = 10 << 30;
 /// Timeout for the daemons to become ready. It only ends a hang.
 const READY_TIMEOUT: Duration = Duration::from_secs(180);
-/// User-Mode Linux occasionally hangs while it boots. It is then restarted after this time.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a single readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -470,16 +468,23 @@ impl Lab {
     /// If a daemon exits or does not become ready. The message includes the end of its log.
     pub async fn wait_ready(&self, nodes: impl IntoIterator<Item = u64>) -> Result<()> {
         let nodes: Vec<u64> = nodes.into_iter().collect();
-        for node in &nodes {
-            self.wait_for_boot(*node).await?;
-        }
-        let end = Instant::now() + READY_TIMEOUT;
+        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
+        let machines = state.machines.iter().filter(|node| nodes.contains(node));
+        let mut watchdogs: Vec<_> = machines.copied().map(machine::Watchdog::new).collect();
+        let mut end = Instant::now() + READY_TIMEOUT;
         for node in nodes {
             loop {
                 let missing = match self.missing(node).await? {
                     None => break,
                     Some(missing) => missing,
                 };
+                // User-mode Linux occasionally hangs while it starts. Each gets a second attempt.
+                for hung in watchdogs.extract_if(.., |watchdog| watchdog.has_expired(&self.layout))
+                {
+                    self.kill(hung.node)?;
+                    self.start(hung.node)?;
+                    end = Instant::now() + READY_TIMEOUT;
+                }
                 if Instant::now() >= end {
                     bail!(
                         "{} of node {node} is not ready after {READY_TIMEOUT:?}; {}",
@@ -489,20 +494,6 @@ impl Lab {
                 }
                 sleep(POLL_INTERVAL).await;
             }
-        }
-        Ok(())
-    }
-
-    /// Waits until the virtual machine of `node` has booted, or restarts it. Other nodes need no wait.
-    async fn wait_for_boot(&self, node: u64) -> Result<()> {
-        let state = State::load(&self.layout.dir)?.context("the lab no longer exists")?;
-        let end = Instant::now() + BOOT_TIMEOUT;
-        while state.machines.contains(&node) && !machine::has_booted(&self.layout, node) {
-            if Instant::now() >= end {
-                self.kill(node)?;
-                return self.start(node);
-            }
-            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

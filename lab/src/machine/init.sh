@@ -36,6 +36,7 @@ mount -t hostfs -o "$5" none /run/jobs
                 mv "$job.ending" "$job.ended"
             ) &
         done
+        echo >>heartbeats || true
         sleep 0.2
     done
 ) &
@@ -71,5 +72,4 @@ if [ -e "$node/csi-node.toml" ]; then
     "$programs/holdfast-lab" expose-plugin &
 fi
 
-: >/run/jobs/booted
 supervise "$3" --config "$4"

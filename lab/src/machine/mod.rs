@@ -10,8 +10,10 @@
 
 mod job;
 pub mod relay;
+mod watchdog;
 
 pub use job::Job;
+pub(crate) use watchdog::Watchdog;
 
 use crate::exec::run;
 use crate::layout::Layout;
@@ -89,16 +91,7 @@ pub(crate) fn build_library(library: &Path) -> Result<()> {
 /// # Errors
 /// If a file is there and cannot be removed.
 pub fn prepare_boot(layout: &Layout, node: u64) -> Result<()> {
-    if has_booted(layout, node) {
-        fs::remove_file(boot_mark(layout, node))?;
-    }
     crate::down::remove_directory(&layout.node_dir(node).join(NAME))
-}
-
-/// Whether the machine has got as far as starting the replicator.
-#[must_use]
-pub fn has_booted(layout: &Layout, node: u64) -> bool {
-    boot_mark(layout, node).exists()
 }
 
 /// Returns the program and arguments that start the machine. Run them in the node's namespace.
@@ -163,10 +156,6 @@ fn data_file(layout: &Layout, node: u64) -> PathBuf {
 
 fn jobs(layout: &Layout, node: u64) -> PathBuf {
     layout.node_dir(node).join("jobs")
-}
-
-fn boot_mark(layout: &Layout, node: u64) -> PathBuf {
-    jobs(layout, node).join("booted")
 }
 
 fn library_file(layout: &Layout, node: u64) -> PathBuf {

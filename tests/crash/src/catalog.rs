@@ -46,6 +46,12 @@ impl Catalogs {
     /// `found` must be the last catalog that was answered, or a later one.
     pub(crate) fn check(&self, found: &[u8]) -> Result<(), String> {
         let current = (self.answered..=self.sent).any(|number| bytes(number) == found);
-        current.then_some(()).ok_or_else(|| format!("catalog {} is lost", self.answered))
+        if current {
+            return Ok(());
+        }
+        let (words, _) = found.as_chunks();
+        let mut parts: Vec<u64> = words.iter().copied().map(u64::from_le_bytes).collect();
+        parts.dedup();
+        Err(format!("catalog {} is lost; the pool has the parts {parts:?}", self.answered))
     }
 }

@@ -120,6 +120,8 @@ impl Work {
         self.pending.clear();
         self.admin.clear();
         self.drops.clear();
+        self.catalogs.clear();
+        self.model.catalogs.reopened();
         self.growing = None;
         self.model.killed();
         self.store = open(&mut self.disk, &self.model)?;

@@ -144,7 +144,10 @@ impl Case<'_> {
         let mut found = Vec::new();
         for claim in self.kubernetes.all::<Claim>() {
             if requested("claim") && matches(&full_name(claim)) {
-                found.push((format!("claim/{}", full_name(claim)), self.claim(claim)));
+                let mut answer = self.claim(claim);
+                answer.finding =
+                    answer.finding.or_else(|| self.waiting_user(self.volume_of(claim)?));
+                found.push((format!("claim/{}", full_name(claim)), answer));
             }
         }
         let by_claim = found.is_empty() && (requested("claim") || requested("volume"));
@@ -153,10 +156,8 @@ impl Case<'_> {
                 || (name.len() >= SHORT_ID && volume.volume_id.starts_with(name));
             if (requested("volume") && named) || (by_claim && matches(&volume.claim)) {
                 let subject = format!("volume {} {}", label(volume), summary(volume));
-                found.push((
-                    format!("volume/{}", volume.name),
-                    Answer { subject, finding: self.volume(volume) },
-                ));
+                let finding = self.volume(volume).or_else(|| self.waiting_user(volume));
+                found.push((format!("volume/{}", volume.name), Answer { subject, finding }));
             }
         }
         for pod in self.kubernetes.all::<Pod>() {
@@ -231,11 +232,9 @@ impl Case<'_> {
     }
 
     fn volume(&self, volume: &Volume) -> Option<Finding> {
-        let claim = self.kubernetes.find::<Claim>(&volume.claim);
-        let claim = claim.filter(|claim| self.volume_of(claim) == Some(volume));
         let finding = self
             .blocker(volume)
-            .or_else(|| self.change(claim?))
+            .or_else(|| self.change(self.claim_of(volume)?))
             .or_else(|| self.not_replaced(volume))
             .or_else(|| self.obstacle(volume))
             .or_else(|| self.degradation(volume))
@@ -377,6 +376,11 @@ impl Case<'_> {
         self.seen.cluster.volumes.iter().find(|volume| volume.name == name)
     }
 
+    fn claim_of(&self, volume: &Volume) -> Option<&Claim> {
+        let claim = self.kubernetes.find::<Claim>(&volume.claim);
+        claim.filter(|claim| self.volume_of(claim) == Some(volume))
+    }
+
     fn claim(&self, claim: &Claim) -> Answer {
         let name = full_name(claim);
         let phase = claim.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -510,6 +514,22 @@ impl Case<'_> {
             .or_else(|| {
                 over.first().map(|_| Finding::new(table::RESOLVED, table::RESOLVED.symptom))
             })
+    }
+
+    /// Explains a healthy volume that a pod cannot mount. One that is not shared has no problem while
+    /// some pod runs with it.
+    fn waiting_user(&self, volume: &Volume) -> Option<Finding> {
+        let claim = self.claim_of(volume)?;
+        let users =
+            || self.kubernetes.users(&volume.claim).filter(|pod| !node_name(pod).is_empty());
+        if volume.share.is_none() && users().any(|pod| pod_phase(pod) == "Running") {
+            return None;
+        }
+        users().find_map(|pod| {
+            let node = node_name(pod);
+            let effect = format!("pod {} waits for its volumes on {node}", full_name(pod));
+            Some(self.waiting(pod, &[claim])?.causing(&effect).naming("NODE", node))
+        })
     }
 
     fn attached_elsewhere(&self, claim: &Claim, here: &str) -> Option<Finding> {

@@ -162,6 +162,23 @@ fn old_events_and_unrelated_problems_are_ignored() {
 }
 
 #[test]
+fn healthy_claim_names_the_pod_that_cannot_mount_it() {
+    let mut unused = shop();
+    unused
+        .objects
+        .retain(|object| object["kind"] != "Pod" || object["metadata"]["name"] == "beside");
+    let mut shared = healthy();
+    share(&mut shared);
+    for (seen, kubernetes) in [(healthy(), unused), (shared, shop())] {
+        for name in ["data-pg-0", "pvc-1"] {
+            let facts = why(&seen, &kubernetes, name).unwrap().finding.expect(name).facts;
+            assert!(facts.starts_with("pod shop/beside waits for its volumes on n1"), "{facts}");
+            assert!(facts.contains("ext4 has errors"), "{facts}");
+        }
+    }
+}
+
+#[test]
 fn ambiguous_and_unknown_names_are_errors() {
     let both = vec!["claim/shop/large".to_owned(), "pod/shop/large".to_owned()];
     assert_eq!(why(&healthy(), &shop(), "large"), Err(Error::Ambiguous(both)));

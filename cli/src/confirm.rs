@@ -1,4 +1,4 @@
-//! The `--dry-run` and `--yes` options of the recovery commands, and their one question.
+//! The `--dry-run` and `--yes` options of the commands that cannot be undone, and their one question.
 
 use anyhow::{Result, ensure};
 use std::io::{self, Write as _};

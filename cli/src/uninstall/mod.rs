@@ -1,18 +1,19 @@
 //! `holdfast uninstall`: removes Holdfast from a Kubernetes cluster, in an order that leaves no
 //! object stuck on a finalizer or a mount.
 //!
-//! 1. Refuse if a pod uses a volume or a node is not ready.
+//! 1. Refuse if a pod uses a volume or a node is not ready. With `--wipe`, ask for confirmation.
 //! 2. With `--wipe`, delete snapshots and claims while the driver can still delete their data. Wait
 //!    until no volume is attached.
 //! 3. Stop the controllers, and remove the driver's finalizer from the remaining volumes.
 //! 4. Stop the node daemons.
 //! 5. Run `holdfast-leave` on each node, then remove the nodes' labels and taints.
-//! 6. Delete the cluster-scoped objects and the namespace.
+//! 6. Delete the cluster-scoped objects, and the namespace if it is only Holdfast's.
 //!
 //! Every step is idempotent, so running the command again finishes an interrupted run.
 
 mod inventory;
 
+use crate::confirm::Confirmation;
 use crate::connection::api::ApiType;
 use crate::connection::kubectl::Kubectl;
 use crate::connection::target::TargetOptions;
@@ -78,6 +79,8 @@ pub struct UninstallArguments {
     /// Continue even if some nodes are not ready. Those nodes are not cleaned.
     #[arg(long)]
     skip_unready: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
 }
 
 /// Removes Holdfast.
@@ -104,6 +107,9 @@ pub fn uninstall(
     step(0, "checking that no volume is in use");
     let installation = arguments.installation.resolve(&cluster.kubectl)?;
     cluster.check()?;
+    if !cluster.confirm(arguments.confirmation)? {
+        return Ok(());
+    }
     step(1, "waiting for volumes to be released");
     if arguments.wipe {
         // The members of a group cannot be deleted before the group.
@@ -124,7 +130,7 @@ pub fn uninstall(
     step(4, "cleaning the nodes");
     cluster.clean_nodes(&installation)?;
     cluster.unmark_nodes()?;
-    step(5, "deleting cluster-scoped objects and the namespace");
+    step(5, "deleting the remaining objects");
     cluster.delete_objects()?;
     drop(cluster);
     output.line(if arguments.wipe {
@@ -178,6 +184,18 @@ impl Cluster<'_> {
             users.join(", ")
         );
         Ok(())
+    }
+
+    /// Whether to go ahead. The user is asked only if data would be deleted.
+    fn confirm(&self, mut confirmation: Confirmation) -> Result<bool> {
+        if self.wipe {
+            for (namespace, name) in self.claims()? {
+                self.print_line(&format!("claim {namespace}/{name} will be deleted"))?;
+            }
+        } else {
+            confirmation.yes = true;
+        }
+        self.progress.above(|| confirmation.ask("All volumes and snapshots will be lost."))
     }
 
     fn unready(&self) -> Result<Vec<String>> {
@@ -448,6 +466,11 @@ impl Cluster<'_> {
             );
         } else if ours {
             return self.kubectl.all::<Namespace>().delete(self.namespace);
+        } else {
+            eprintln!(
+                "The namespace {} is kept with your Secrets, because Holdfast did not create it.",
+                self.namespace
+            );
         }
         let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs,networkpolicies";
         self.delete(&[kinds, "-l", LABEL])?;

@@ -159,6 +159,9 @@ fn uninstall_leaves_nothing_and_reinstall_finds_the_data() {
 
     postgres.scale(0).unwrap();
     let (done, output) = installer.uninstall(&["--wipe"]);
+    assert!(!done && output.contains("not confirmed"), "{output}");
+    let (done, output) = installer.uninstall(&["--wipe", "--yes"]);
+    assert!(output.contains("holdfast-e2e-removal/data-pg-0 will be deleted"), "{output}");
     assert!(done, "{output}");
     assert_eq!(leftover_objects(&cluster), Vec::<String>::new());
     assert_eq!(leftovers_on_nodes(&cluster, &[]), Vec::<String>::new());

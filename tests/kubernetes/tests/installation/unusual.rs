@@ -25,7 +25,9 @@ fn unusual_cluster_with_a_witness() {
     witness_runs_a_pod_with_volumes(&lab);
     witness_gets_a_pool(&lab);
 
-    lab.run(&format!("kubectl holdfast uninstall --wipe; helm uninstall holdfast -n {SYSTEM}"));
+    lab.run(&format!(
+        "kubectl holdfast uninstall --wipe --yes; helm uninstall holdfast -n {SYSTEM}"
+    ));
     for node in lab.0.nodes().unwrap() {
         let left = format!("ls -d {DIRECTORY} /var/lib/holdfast/pool {KUBELET}/plugins/*holdfast*");
         assert_eq!(lab.0.on_node(&node, &left).unwrap(), "");

@@ -3,9 +3,9 @@
 use crate::connection::target::Target;
 use crate::output::{Output, Table, rfc3339};
 use anyhow::Result;
-use client::Client;
-use client::api::FailoverStep;
+use client::api::{FailoverStep, GetClusterResponse};
 use client::record::{Failover, STEPS, learn};
+use health::label;
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -20,9 +20,13 @@ pub struct FailoversArguments {
     volume: Option<String>,
 }
 
-fn table(all: &[Failover], names: &BTreeMap<u64, String>) -> Table {
+fn table(all: &[Failover], cluster: &GetClusterResponse) -> Table {
+    let nodes: BTreeMap<_, _> =
+        cluster.nodes.iter().map(|node| (node.node, node.name.clone())).collect();
+    let volumes: BTreeMap<_, _> =
+        cluster.volumes.iter().map(|volume| (&volume.volume_id, label(volume))).collect();
     let name = |node: Option<u64>| match node {
-        Some(node) => names.get(&node).cloned().unwrap_or_else(|| format!("node {node}")),
+        Some(node) => nodes.get(&node).cloned().unwrap_or_else(|| format!("node {node}")),
         None => "-".to_owned(),
     };
     let mut headings = vec!["VOLUME", "FROM", "TO", "EPOCH", "SEALED BY", "STARTED"];
@@ -31,7 +35,7 @@ fn table(all: &[Failover], names: &BTreeMap<u64, String>) -> Table {
     for failover in all {
         let begun = failover.begun().unwrap_or_default();
         let mut row = vec![
-            failover.volume_id.clone(),
+            volumes.get(&failover.volume_id).copied().unwrap_or(&failover.volume_id).to_owned(),
             name(failover.from()),
             name(failover.to()),
             failover.epoch.to_string(),
@@ -78,24 +82,20 @@ pub async fn show(target: &Target, arguments: &FailoversArguments, output: Outpu
     for event in client.last_events(u32::MAX, &volume).await? {
         learn(&mut all, &event);
     }
-    let names = if output.json { BTreeMap::new() } else { names(&client).await };
-    output.show(&all.iter().map(json).collect(), || table(&all, &names))
-}
-
-/// Node names by id; empty if the leader does not respond.
-async fn names(client: &Client) -> BTreeMap<u64, String> {
-    let nodes = client.get_cluster().await.map(|cluster| cluster.nodes).unwrap_or_default();
-    nodes.into_iter().map(|node| (node.node, node.name)).collect()
+    // If the leader does not respond, the table has ids instead of names.
+    let cluster = if output.json { None } else { client.get_cluster().await.ok() };
+    let cluster = cluster.unwrap_or_default();
+    output.show(&all.iter().map(json).collect(), || table(&all, &cluster))
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
-    use client::api::EventKind;
+    use client::api::{EventKind, Node, Volume};
 
     #[test]
-    fn table_shows_node_names_and_step_times() {
+    fn table_shows_names_and_step_times() {
         let mut all = Vec::new();
         for (step, node, ms) in [
             (FailoverStep::LastHeartbeat, 1, 10_000),
@@ -110,8 +110,11 @@ mod tests {
                 client::api::Event { kind, step, node, epoch: 3, message, ..Default::default() };
             learn(&mut all, &event);
         }
-        let names = BTreeMap::from([(1, "n1".to_owned()), (3, "n3".to_owned())]);
-        let text = format!("{:?}", table(&all, &names).rows());
+        let nodes = [1, 3].map(|node| Node { node, name: format!("n{node}"), ..Node::default() });
+        let volumes = vec![Volume { claim: "shop/data".into(), ..Volume::default() }];
+        let cluster = GetClusterResponse { nodes: nodes.into(), volumes, ..Default::default() };
+        let text = format!("{:?}", table(&all, &cluster).rows());
+        assert!(text.contains("shop/data"), "{text}");
         for part in ["\"n1\", \"n3\", \"3\", \"node 2\"", "+0.000", "+3.020", "+4.000", "\"-\""] {
             assert!(text.contains(part), "{part}: {text}");
         }

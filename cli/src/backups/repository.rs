@@ -86,7 +86,9 @@ impl RepositoryOptions {
     }
 
     pub fn open(&self) -> Result<Repository> {
-        self.open_or_create(IfMissing::Fail { advice: "check its name, and that it is mounted" })
+        let advice = "the first backup creates one. If it has had backups, check its name, and that \
+            a directory is mounted";
+        self.open_or_create(IfMissing::Fail { advice })
     }
 
     /// The key, without the white space that restic removes from a password file.

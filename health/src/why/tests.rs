@@ -474,7 +474,9 @@ fn failure_to_serve_is_the_cause_only_until_there_is_a_server() {
     let finding = why(&seen, &shop(), "data-pg-0").unwrap().finding.unwrap();
     assert!(finding.facts.contains("has exited"), "{finding:?}");
     share(&mut seen);
-    assert_eq!(why(&seen, &shop(), "data-pg-0").unwrap().finding, None);
+    let mut fixture = shop();
+    fixture.objects.retain(|object| object["status"]["phase"] != "Pending");
+    assert_eq!(why(&seen, &fixture, "data-pg-0").unwrap().finding, None);
 }
 
 #[test]

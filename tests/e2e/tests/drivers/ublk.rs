@@ -219,9 +219,19 @@ async fn a_pod_has_its_files_again_after_its_device_was_deleted_by_hand(fixture:
 }
 
 /// R4.
-async fn a_device_that_gave_errors_is_not_served_again(fixture: &Fixture) {
+async fn a_device_that_gave_errors_is_not_served_again(fixture: &mut Fixture) {
+    // Node 1 is the only voter, so it would continue alone if it had a replica.
+    let parameters = [("repl", "1"), ("io_timeout_seconds", "10")];
+    let claim = Claim {
+        name: "remote".into(),
+        size: SIZE,
+        fs_type: "ext4".into(),
+        parameters: parameters.map(|(name, value)| (name.into(), value.into())).into(),
+        node: 2,
+    };
+    let remote = fixture.kubelet.create_volume(&claim).await.unwrap();
+    let replicated = std::mem::replace(&mut fixture.volume, remote);
     let device = fixture.attach().await;
-    // Neither the other replica nor a quorum is reachable.
     fixture.lab.signal(2, REPLICATOR, SIGSTOP, None).unwrap();
     assert_fails(write(&device)).await;
     assert!(fixture.attachment().await.failed);
@@ -232,6 +242,7 @@ async fn a_device_that_gave_errors_is_not_served_again(fixture: &Fixture) {
     fixture.lab.signal(2, REPLICATOR, SIGCONT, None).unwrap();
     fixture.start().await;
     assert_fails(waiting).await;
+    fixture.volume = replicated;
 }
 
 async fn orphaned_io_eventually_fails(fixture: &Fixture) {
@@ -270,12 +281,12 @@ async fn orphaned_io_eventually_fails(fixture: &Fixture) {
 }
 
 async fn lifecycle() {
-    let fixture = Fixture::new().await;
+    let mut fixture = Fixture::new().await;
     every_kind_of_request_is_served(&fixture).await;
     writers_notice_no_restart(&fixture).await;
     device_expands_online_or_at_next_attach(&fixture).await;
     a_pod_has_its_files_again_after_its_device_was_deleted_by_hand(&fixture).await;
-    a_device_that_gave_errors_is_not_served_again(&fixture).await;
+    a_device_that_gave_errors_is_not_served_again(&mut fixture).await;
     orphaned_io_eventually_fails(&fixture).await;
     sh("! dmesg | grep -E 'WARNING: CPU|BUG:|Call Trace' >&2");
 }

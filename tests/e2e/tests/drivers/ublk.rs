@@ -36,6 +36,8 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         if std::thread::panicking() {
             e2e::print_log_tails(&self.lab);
+            // A write that still waits would keep the test from ending.
+            self.lab.down().ok();
         }
     }
 }
@@ -46,8 +48,9 @@ impl Fixture {
         let lab = Lab::up(&plan).await.unwrap();
         let config = config_file(&lab.layout, 1);
         let rest = fs::read_to_string(&config).unwrap();
-        fs::write(config, format!("frontend = \"ublk\"\ndevice_grace_seconds = 3\n{rest}"))
-            .unwrap();
+        // `holdfast-leave` needs `pools`, which a Kubernetes node always has.
+        let settings = "frontend = \"ublk\"\ndevice_grace_seconds = 3\npools = []";
+        fs::write(config, format!("{settings}\n{rest}")).unwrap();
         let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
         let claim = Claim {
             name: "one".into(),

@@ -58,14 +58,22 @@ impl Ring {
     /// ENOSYS or EPERM if io_uring is missing or forbidden, ENOMEM, or EOPNOTSUPP on kernels older
     /// than 5.11, which lack the timeout that `wait` needs.
     pub fn new(entries: u32) -> io::Result<Self> {
-        let uring = build(entries)?;
+        let has_no_iowait = IoUring::new(1)?.params().is_feature_no_iowait();
+        Self::for_kernel(entries, has_no_iowait)
+    }
+
+    fn for_kernel(entries: u32, has_no_iowait: bool) -> io::Result<Self> {
+        // Older kernels sleep in `ppoll`, which deferred task work wakes about 10 ms late
+        // (findings/io-uring-deferred-poll.sh).
+        let defer_task_work = has_no_iowait;
+        let uring = build(entries, defer_task_work)?;
         if !uring.params().is_feature_ext_arg() || !uring.params().is_feature_nodrop() {
             return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
         }
         let waker = Waker::new()?;
         let mut ring = Self {
             disk_io: 0,
-            has_no_iowait: uring.params().is_feature_no_iowait(),
+            has_no_iowait,
             uring,
             slots: Vec::new(),
             free: Vec::new(),
@@ -152,8 +160,8 @@ impl Ring {
         unsafe { self.uring.submitter().enter(queued, 1, flags.bits(), Some(&args)) }
     }
 
-    /// Like [`Ring::sleep`], but in `ppoll`, which no kernel counts as iowait. It costs two more
-    /// system calls.
+    /// Like [`Ring::sleep`], but in `ppoll`, which no kernel counts as iowait. It costs one more
+    /// system call. The ring must not defer its task work.
     fn sleep_in_poll(&mut self, timeout: Option<Duration>) -> io::Result<usize> {
         let submitted = self.enter_now()?;
         if !self.uring.completion().is_empty() {
@@ -161,9 +169,8 @@ impl Ring {
         }
         // SAFETY: `self.uring` keeps the descriptor open during this function.
         let fd = unsafe { BorrowedFd::borrow_raw(self.uring.as_raw_fd()) };
-        // The ring is also readable when a completion still needs deferred task work.
         ppoll(&mut [PollFd::new(fd, PollFlags::POLLIN)], timeout.map(Into::into), None)?;
-        self.enter_now()
+        Ok(submitted)
     }
 
     /// Submits, and runs the task work that the kernel deferred to this thread, without sleeping.
@@ -302,27 +309,21 @@ impl Drop for Ring {
     }
 }
 
-/// Creates a ring with the best options that this kernel supports. Ideally, task work runs only
-/// when this thread enters the ring.
-fn build(entries: u32) -> io::Result<IoUring> {
-    let completions = entries.saturating_mul(4).max(64);
-    let mut best = IoUring::builder();
-    best.setup_clamp().setup_cqsize(completions).setup_submit_all();
-    let mut single = best.clone();
-    let mut coop = best.clone();
-    single.setup_single_issuer().setup_defer_taskrun().setup_coop_taskrun();
-    coop.setup_coop_taskrun();
+/// Creates a ring. Deferred task work runs only when this thread enters the ring; otherwise it runs
+/// after any system call.
+fn build(entries: u32, defer_task_work: bool) -> io::Result<IoUring> {
     let mut plain = IoUring::builder();
-    plain.setup_clamp().setup_cqsize(completions);
-    let mut last = None;
-    for builder in [single, coop, plain] {
-        match builder.build(entries) {
-            Ok(uring) => return Ok(uring),
-            Err(error) if error.raw_os_error() == Some(libc::EINVAL) => last = Some(error),
-            Err(error) => return Err(error),
-        }
+    plain.setup_clamp().setup_cqsize(entries.saturating_mul(4).max(64));
+    let mut best = plain.clone();
+    best.setup_submit_all().setup_coop_taskrun();
+    if defer_task_work {
+        best.setup_single_issuer().setup_defer_taskrun();
     }
-    Err(last.unwrap_or_else(|| io::Error::from_raw_os_error(libc::EINVAL)))
+    match best.build(entries) {
+        // Before Linux 5.19.
+        Err(error) if error.raw_os_error() == Some(libc::EINVAL) => plain.build(entries),
+        built => built,
+    }
 }
 
 /// Errors of `io_uring_enter` after which the caller reaps completions and retries: a timeout, a

@@ -348,6 +348,17 @@ fn spin_returns_on_timeout_or_completion() {
     assert_eq!(out.iter().map(|done| done.result).collect::<Vec<_>>(), [Ok(4)]);
 }
 
+#[test]
+fn a_ring_that_sleeps_in_poll_completes_without_being_entered() {
+    let mut ring = Ring::for_kernel(2, false).unwrap();
+    let (fd, peer) = pair();
+    ring.submit(T, Op::PollIn { fd });
+    ring.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
+    assert!(ring.uring.completion().is_empty());
+    peer.shutdown(std::net::Shutdown::Both).unwrap();
+    assert!(!ring.uring.completion().is_empty());
+}
+
 /// The number of tasks in iowait on this machine.
 fn tasks_in_iowait() -> usize {
     let stat = std::fs::read_to_string("/proc/stat").unwrap();
@@ -369,9 +380,9 @@ fn an_idle_ring_is_not_in_iowait() {
             let (fd, peer) = pair();
             let (idle, is_idle) = std::sync::mpsc::channel();
             let thread = std::thread::spawn(move || {
-                let mut ring = Ring::new(2).unwrap();
+                let ring = if old_kernel { Ring::for_kernel(2, false) } else { Ring::new(2) };
+                let mut ring = ring.unwrap();
                 let mut out = Vec::new();
-                ring.has_no_iowait &= !old_kernel;
                 ring.submit(T, Op::ReadAt { fd: file(1), offset: 0, buf: BufMut::with_len(1) });
                 assert_eq!(one(&mut ring).result, Ok(1));
                 ring.submit(T, Op::PollIn { fd });

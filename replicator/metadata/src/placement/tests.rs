@@ -1,3 +1,5 @@
+//! Where replicas are placed, and how much capacity remains for them.
+
 #![allow(clippy::unwrap_used)]
 
 use super::*;
@@ -273,4 +275,66 @@ fn published_state_shares_its_unchanged_volumes() {
             .all(|volume| core::ptr::eq(volume, &state.volumes[&volume.volume]))
     );
     assert_eq!(state.changes_since(published.applied).unwrap().volumes.len(), 1);
+}
+
+/// The free bytes of the pools, in the order of their nodes.
+fn free_space(state: &State, bytes: &[u64]) -> Free {
+    state.pools().map(|(node, pool)| node.location(pool)).zip(bytes.iter().copied()).collect()
+}
+
+#[test]
+fn nearly_full_pool_comes_last_even_with_the_most_free_space() {
+    let state = cluster(&[(100, None), (5, None)]);
+    for (free, expected) in [(16 * GIB, 1), (15 * GIB, 1), (15 * GIB - 1, 2)] {
+        let wanted = Request { free: free_space(&state, &[free]), ..request(1, 1) };
+        assert_eq!(ids(place(&state, &wanted).unwrap()), [expected], "{free} bytes are free");
+    }
+}
+
+#[test]
+fn pool_with_the_source_comes_before_the_preferred_node() {
+    let state = cluster(&[(30, None), (10, None)]);
+    let sharing = vec![PoolId(Uuid::from_u128(2))];
+    let clone = Request { sharing, preferred: vec![NodeId(1)], ..request(1, 1) };
+    assert_eq!(ids(place(&state, &clone).unwrap()), [2]);
+}
+
+#[test]
+fn all_preferred_nodes_are_used_if_there_is_one_for_each_replica() {
+    let state = cluster(&[(30, None), (20, None), (10, None)]);
+    let wanted = Request { preferred: vec![NodeId(3), NodeId(2)], ..request(1, 2) };
+    assert_eq!(ids(place(&state, &wanted).unwrap()), [3, 2]);
+}
+
+#[test]
+fn node_at_either_end_of_a_broken_path_is_avoided() {
+    let state = cluster(&[(30, None), (20, None), (10, None)]);
+    let wanted = Request { broken_paths: [(NodeId(1), NodeId(2))].into(), ..request(1, 1) };
+    assert_eq!(ids(place(&state, &wanted).unwrap()), [3]);
+}
+
+#[test]
+fn shortfall_begins_beyond_the_overcommit_limit() {
+    let state = cluster(&[(10, None)]);
+    for (free, gib, expected) in [
+        (vec![], 100, "node1: it has enough space"),
+        (vec![], 101, "node1: only 102400 MiB more can be provisioned in its pool"),
+        (vec![GIB], 10, "node1: it has enough space"),
+        (vec![GIB], 11, "node1: its pool has 1024 MiB free for new volumes"),
+    ] {
+        let wanted = Request { free: free_space(&state, &free), ..request(gib, 1) };
+        assert_eq!(shortfalls(&state, &wanted), expected);
+    }
+}
+
+#[test]
+fn each_replica_weighs_a_gibibyte_more_than_its_size() {
+    assert_eq!(Load { replicas: 3, provisioned: 5 * GIB }.weight(), 8 * GIB);
+}
+
+#[test]
+fn ratios_compare_like_fractions() {
+    assert_eq!(ratio(1, 2), ratio(3, 6));
+    assert!(ratio(1, 3) < ratio(1, 2));
+    assert!(ratio(1, 2) < ratio(1, 0));
 }

@@ -1,6 +1,6 @@
 //! The record of a live migration (R36).
 
-use super::Scenario;
+use super::{Scenario, check};
 
 /// Runs `steps` on a volume that is migrating from node 1 to node 2.
 fn after(steps: &str) -> Scenario {
@@ -54,4 +54,34 @@ fn no_third_party_interferes() {
         let outcome = format!("{:?}", after(steps).step(last));
         assert!(outcome.starts_with(&format!("Err({refusal}")), "{steps}; {last}: {outcome}");
     }
+}
+
+#[test]
+fn only_a_sole_user_allows_a_migration_to_another_node_that_is_up() {
+    check(
+        Scenario::new,
+        &[
+            ("allow", "WrongState"),
+            ("begin 1 internal; allow", "WrongState"),
+            ("join 1 1; begin 1; allow", "WrongState"),
+            ("begin 1; allow; migrate 2", "WrongState"),
+        ],
+    );
+    check(
+        Scenario::attached,
+        &[
+            ("migrate 2", "AttachedTo"),
+            ("allow; migrate 1", "AttachedTo"),
+            ("allow; down 2; migrate 2", "NodeIsDown"),
+            ("allow; detach clean; begin 1 internal; activate ab; migrate 2", "AttachedTo"),
+        ],
+    );
+}
+
+#[test]
+fn revert_ends_the_migration() {
+    let scenario = after("snap s; taken s ab; snap u hidden; taken u ab; detach clean; down 2")
+        .then("revert s u 1; begin 1 internal; activate a; reverted s");
+    assert_eq!(scenario.volume().migration, None);
+    assert_eq!(scenario.volume().last_written, scenario.volume().epoch);
 }

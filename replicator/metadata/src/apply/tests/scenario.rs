@@ -10,6 +10,8 @@
 //! revert S UNDO LAST_WRITTEN | reverted S
 //! join N SESSION | leave N SESSION | fence-client SESSION | confirm [SESSION ...]
 //! allow | migrate N | end-migration N TARGET | abort-migration N
+//! pool-size N GIB | second-pool N | mode N MODE | remove-pool N | replace-disk N | abandon N
+//! rolled-back R | restored R | pause R | resume R | salvage R | finalize VERSION
 //! ```
 //! `@E`, `vV`, `+N`, `~N` and `iI` override the current epoch, ISR version, count of added
 //! replicas, count of modifications and engine instance. `#ID` selects another volume. Every step
@@ -25,6 +27,23 @@ use uuid::Uuid;
 
 pub(super) const VOLUME: VolumeId = VolumeId(Uuid::from_u128(0xF00));
 
+pub(super) const GIB: u64 = 1 << 30;
+
+/// The first pool of `node`.
+pub(super) fn location(node: u64) -> Location {
+    Location { node: NodeId(node), pool: info(node).pools[0].id }
+}
+
+/// The pool that `second-pool` and `replace-disk` give to `node`.
+pub(super) fn second_location(node: u64) -> Location {
+    Location { node: NodeId(node), pool: location(node + 10).pool }
+}
+
+/// The letters that name these replicas.
+pub(super) fn letters<'a>(replicas: impl IntoIterator<Item = &'a ReplicaId>) -> String {
+    replicas.into_iter().map(|id| char::from(u8::try_from(id.0.as_u128()).unwrap())).collect()
+}
+
 pub(super) fn replica(name: char) -> ReplicaId {
     ReplicaId(Uuid::from_u128(u128::from(u32::from(name))))
 }
@@ -38,7 +57,7 @@ fn replicas(names: &str) -> Vec<ReplicaId> {
 }
 
 /// Replica a is on node 1, b on node 2, and so on. So are A and B, for a clone.
-fn new_replica(name: char) -> NewReplica {
+pub(super) fn new_replica(name: char) -> NewReplica {
     let node = u64::from(name.to_ascii_lowercase()) - u64::from('a') + 1;
     NewReplica {
         replica: replica(name),
@@ -117,6 +136,60 @@ impl Scenario {
         }
         scenario.events.clear();
         scenario
+    }
+
+    /// A cluster with the default volume, after `steps`.
+    pub(super) fn after(steps: &str) -> Self {
+        Self::new().then(steps)
+    }
+
+    /// The default volume is attached to node 1 at epoch 1, with ISR version 2.
+    pub(super) fn attached() -> Self {
+        Self::after("begin 1; activate ab")
+    }
+
+    /// Runs `steps`, which must succeed, and forgets all events so far.
+    pub(super) fn then(mut self, steps: &str) -> Self {
+        for step in steps.split_terminator(';') {
+            self.must(step.trim());
+        }
+        self.events.clear();
+        self
+    }
+
+    /// Applies `command`, and summarises its outcome.
+    pub(super) fn answer(&mut self, command: &Command) -> String {
+        word(&self.apply(command))
+    }
+
+    /// Changes the default volume without a command, as a forced recovery does.
+    pub(super) fn edit_volume(&mut self, edit: impl FnOnce(&mut Volume)) {
+        let mut record = self.volume().clone();
+        edit(&mut record);
+        self.state.volumes.insert(VOLUME, record);
+    }
+
+    pub(super) fn replica(&self, name: char) -> &Replica {
+        &self.volume().replicas[&replica(name)]
+    }
+
+    /// What the pool of a replica reports if it agrees with the record and has no snapshots.
+    pub(super) fn found(&self, name: char) -> FoundReplica {
+        let Replica { replica, sealed, size, .. } = *self.replica(name);
+        FoundReplica { replica, sealed, size, snapshots: Vec::new(), partly_resynced: false }
+    }
+
+    pub(super) fn isr(&self) -> String {
+        letters(&self.volume().isr)
+    }
+
+    /// The replicas of the default volume that have a record.
+    pub(super) fn recorded(&self) -> String {
+        letters(self.volume().replicas.keys())
+    }
+
+    pub(super) fn last_message(&self) -> &str {
+        &self.state.events.values().next_back().unwrap().message
     }
 
     pub(super) fn must(&mut self, step: &str) {
@@ -215,7 +288,7 @@ impl Scenario {
         self.apply(&command)
     }
 
-    fn parse(&self, step: &str) -> Command {
+    pub(super) fn parse(&self, step: &str) -> Command {
         let other = step.split_whitespace().find_map(|word| word.strip_prefix('#'));
         let volume =
             other.map_or(VOLUME, |id| VolumeId(Uuid::from_u128(id.parse::<u128>().unwrap())));
@@ -275,6 +348,34 @@ impl Scenario {
                 old: info(node().0).pools[0].id,
                 new: info(node().0 + 10).pools[0].id,
             },
+            "pool-size" => {
+                let mut info = info(node().0);
+                info.pools[0].bytes = argument(2).parse::<u64>().unwrap() * GIB;
+                Command::RegisterNode(info)
+            }
+            "second-pool" => {
+                let second = PoolInfo::new(second_location(node().0).pool, String::new(), GIB);
+                let mut info = info(node().0);
+                info.pools.push(PoolInfo { path: "/dev/sdc".into(), ..second });
+                Command::RegisterNode(info)
+            }
+            "mode" => {
+                Command::SetPoolMode { at: location(node().0), mode: argument(2).parse().unwrap() }
+            }
+            "remove-pool" => Command::RemovePool { at: location(node().0) },
+            "finalize" => {
+                Command::FinalizeUpgrade { version: ClusterVersion(argument(1).parse().unwrap()) }
+            }
+            "rolled-back" => {
+                Command::ReplicaRolledBack { replica: replica(), reason: "test".into() }
+            }
+            "restored" => Command::ReplicaRestored { replica: replica(), sealed: epoch },
+            "pause" => Command::PauseResync { replica: replica(), paused: true },
+            "resume" => Command::PauseResync { replica: replica(), paused: false },
+            "salvage" => {
+                let from = self.found(argument(1).parse().unwrap());
+                Command::SalvageVolume { volume, isr_version, from, user: "ada".into() }
+            }
             "create" => create(&words),
             "ready" => Command::ReplicaReady { replica: replica() },
             "failed" => Command::ReplicaFailed { replica: replica(), reason: "test".into() },

@@ -5,9 +5,12 @@
 mod cluster;
 mod elections;
 mod fuzz;
+mod generations;
 mod keys;
+mod log;
 mod members;
 mod restart;
+mod screening;
 mod suspension;
 mod versions;
 

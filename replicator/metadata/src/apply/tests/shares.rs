@@ -141,3 +141,18 @@ fn deletion_removal_and_salvage_end_sessions() {
     scenario.must("sealed b");
     assert_eq!(summary(&scenario), "");
 }
+
+#[test]
+fn server_remains_active_while_its_daemon_restarts() {
+    check_summaries(&[("begin 1 i9", "1 2 3 served on 1")]);
+}
+
+#[test]
+fn revocation_skips_the_sessions_that_an_outdated_record_may_lack() {
+    let share = served().volume().share.clone();
+    assert!(share.revoked(false).last_session > share.last_session.next());
+
+    let unused = Scenario::new().volume().share.clone();
+    assert!(!unused.is_in_use());
+    assert_eq!(unused.revoked(false), unused);
+}

@@ -507,3 +507,41 @@ fn replaced_disk_loses_only_the_snapshots_that_no_other_replica_has() {
     assert_eq!(Vec::from_iter(scenario.state.snapshots.keys()), [&snapshot("x")]);
     assert!(after(scenario, &["replace-disk 2"]).state.volumes.is_empty());
 }
+
+#[test]
+fn revert_keeps_the_present_data_visible_and_excludes_another_revert() {
+    let reverting = || {
+        taken().then(
+            "snap u as=temporary hidden; taken u ab; detach clean; begin 1 internal; revert x u 1",
+        )
+    };
+    assert_eq!(reverting().state.snapshot_by_name("u").unwrap().snapshot, snapshot("u"));
+    check(reverting, &[("revert u w 1", "Reverting"), ("join 1 1", "Reverting")]);
+}
+
+#[test]
+fn group_member_is_named_by_its_id_if_its_name_is_in_use() {
+    let scenario = attached().then("snap x as=group.data; snap y hidden; taken y ab; group g y");
+    assert_eq!(scenario.state.snapshots[&snapshot("y")].name, snapshot("y").to_string());
+}
+
+#[test]
+fn deleted_snapshot_is_not_reported_as_lost() {
+    let mut scenario = taken().then("unsnap x; dropped x a; shrink b");
+    scenario.must("remove-replica b");
+    assert!(scenario.state.snapshots.is_empty());
+    assert_eq!(scenario.events, [EventKind::ReplicaRemoved]);
+}
+
+#[test]
+fn best_remaining_replica_takes_over_a_deleted_volume() {
+    for steps in
+        ["shrink c; snap y; taken y ab; shrink b", "shrink bc; failed c", "shrink bc; down 3"]
+    {
+        let scenario = taken()
+            .then("modify repl=3; add c; ready c; grow c")
+            .then(steps)
+            .then("detach clean; delete; replace-disk 1");
+        assert_eq!(scenario.isr(), "b", "{steps}");
+    }
+}

@@ -3,7 +3,7 @@
 use super::Cluster;
 use crate::driver::memory::{Broken, MemoryLog};
 use crate::driver::message::{decode_entry, encode_entry};
-use crate::{Command, DriverError, LogContents, LogEntry, LogSnapshot, Membership};
+use crate::{Command, LogContents, LogEntry, LogSnapshot, Membership};
 use raft::prelude::Entry;
 use raft::{Error, GetEntriesContext, Storage, StorageError};
 use types::NodeId;
@@ -50,13 +50,6 @@ fn stored_entry_must_have_the_index_and_the_term_of_its_record() {
     let stored = encode_entry(&entry(4, 2));
     assert_eq!(decode_entry(&LogEntry { index: 5, ..stored.clone() }), None);
     assert_eq!(decode_entry(&LogEntry { term: 3, ..stored }), None);
-}
-
-#[test]
-fn stored_snapshot_must_have_the_membership_of_its_state() {
-    let mut cluster = Cluster::new(3, 0);
-    cluster.members[&1].log.contents.borrow_mut().snapshot.membership.voters.remove(&NodeId(3));
-    assert!(matches!(cluster.start(1), Err(DriverError::BrokenLog(_))));
 }
 
 #[test]

@@ -185,3 +185,20 @@ fn one_change_at_a_time() {
     );
     assert_eq!(cluster.change(leader, Change::AddLearner(NodeId(5))), Err(ChangeError::InProgress));
 }
+
+#[test]
+fn learner_may_be_16_entries_behind_when_it_is_promoted() {
+    for (behind, promoted) in [(16, true), (17, false)] {
+        let mut cluster = Cluster::new(3, 1);
+        let leader = cluster.elect();
+        add(&mut cluster, leader, 4);
+        cluster.change(leader, Change::AddLearner(NodeId(4))).unwrap();
+        cluster.tick(10);
+        cluster.cut.insert(4);
+        for _ in 0..behind {
+            cluster.must(leader, Command::RegisterNode(cluster::info(1)));
+        }
+        let result = cluster.change(leader, Change::PromoteVoter(NodeId(4)));
+        assert_eq!(result.is_ok(), promoted, "{behind} behind: {result:?}");
+    }
+}

@@ -229,3 +229,20 @@ fn overloaded_leader_answers_busy() {
     }
     assert!(busy);
 }
+
+#[test]
+fn unacknowledged_snapshot_is_sent_again_after_50_ticks() {
+    let mut cluster = Cluster::new(3, 0);
+    let leader = cluster.elect();
+    cluster.cut.insert(3);
+    run(&mut cluster, leader, 0..100);
+    // The leader falls back to a snapshot, which is lost as well.
+    cluster.input(leader, Input::Unreachable(NodeId(3)));
+    run(&mut cluster, leader, 100..101);
+    cluster.cut.clear();
+
+    cluster.tick(45);
+    assert!(cluster.state(3).applied < cluster.state(leader).applied);
+    cluster.tick(10);
+    assert_eq!(cluster.state(3), cluster.state(leader));
+}

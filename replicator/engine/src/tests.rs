@@ -23,6 +23,7 @@ mod snapshots;
 mod space_wait;
 mod timeouts;
 mod trace;
+mod unverified;
 mod world;
 mod write_back;
 mod writes;

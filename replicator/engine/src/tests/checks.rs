@@ -1,5 +1,7 @@
 //! Damage where two functions meet: snapshots, resyncs and restarts.
 
+mod on_demand;
+
 use super::attach::ms;
 use super::replica::LOST;
 use super::world::{SIZE, World};

@@ -1,5 +1,7 @@
 //! An older image of a replica, from the same era, takes its place under a running engine (R11).
 
+mod read_back;
+
 use super::replica::Replica;
 use super::world::{IO_TIMEOUT, World};
 use core::time::Duration;

@@ -221,3 +221,14 @@ fn writes_wait_for_all_while_two_replicas_are_local() {
     world.run(1000 * MS);
     assert_eq!(world.timed_write(slot, 3), 1);
 }
+
+#[test]
+fn engine_is_flushed_once_a_flush_has_covered_its_acknowledged_writes() {
+    let (mut world, slot) = World::active(2);
+    world.write(slot, 3, 1, false);
+    world.run(50 * MS);
+    assert!(!world.slots[slot].engine.is_flushed());
+    world.io(slot, BlockOp::Flush);
+    world.run(50 * MS);
+    assert!(world.slots[slot].engine.is_flushed());
+}

@@ -230,3 +230,18 @@ fn a_write_to_a_full_pool_waits_for_the_space_of_a_dropped_snapshot() {
     assert_eq!(write(&mut node), Reply::Done);
     assert_eq!(write(&mut node), Reply::Failed(WireError::NoSpace));
 }
+
+#[test]
+fn the_read_error_of_a_merge_is_reported_until_a_merge_succeeds() {
+    let (mut node, _) = chain();
+    node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
+    drop_snapshot(&mut node, 1);
+    node.merge();
+    let stats = node.store.stats();
+    assert_eq!((stats.merge_errno, stats.merging), (Some(5), true));
+
+    node.heal();
+    node.pass(60_000);
+    assert_eq!(merges(&mut node), [0, 1, 0]);
+    assert_eq!(node.store.stats().merge_errno, None);
+}

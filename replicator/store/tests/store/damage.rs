@@ -1,5 +1,8 @@
 //! Checks, repairs, lost blocks, and the checksums after a restart (decisions 91 and 92).
 
+mod requests;
+mod unverified;
+
 use kit::Rng;
 use store::{Admin, Input, SessionId};
 use types::{BLOCK, Era, SnapshotId, crc32c};

@@ -27,3 +27,4 @@ mod sessions;
 mod snapshots;
 mod sparse;
 mod trace;
+mod write_out;

@@ -287,3 +287,12 @@ fn checksums_of_a_previous_owner_are_not_trusted() {
         }
     }
 }
+
+#[test]
+fn replicas_among_describes_only_the_requested_replicas_that_exist() {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, MIB);
+    node.create(2, 2 * MIB);
+    let described = node.store.replicas_among(&[replica(3), replica(2)]);
+    assert_eq!(described, node.store.replicas()[1..]);
+}

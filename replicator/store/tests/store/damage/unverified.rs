@@ -1,0 +1,97 @@
+//! Which regions are listed as unverified after a crash, and what removes them (decision 92).
+
+use super::*;
+
+/// The last region is only half as long as the others.
+const LARGE: u64 = 200 * MIB + MIB / 2;
+/// These regions lie on both sides of the word boundaries of a bitmap.
+const WRITTEN: [u32; 7] = [0, 3, 63, 64, 130, 131, 200];
+
+/// Replica 1 after a crash that followed writes to the [`WRITTEN`] regions.
+fn crashed() -> (Node, SessionId) {
+    let mut node = Node::new(16 * MIB);
+    node.create(1, LARGE);
+    let (session, _) = node.attach(1, 1, Role::Engine);
+    for region in WRITTEN {
+        assert_eq!(node.write(session, u64::from(region) * MIB, filled(BLOCK, 1), 1), Reply::Done);
+    }
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    (node, session)
+}
+
+fn listed(node: &mut Node, session: SessionId, first: u32) -> Vec<u32> {
+    match node.ask(session, Request::Unverified { first }) {
+        Reply::Regions { regions, next: None } => regions,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_written_regions_are_listed_from_the_requested_one_on() {
+    let (mut node, session) = crashed();
+    assert_eq!(node.store.unverified(), [(replica(1), 7 * MIB)]);
+    for (first, skipped) in [(0, 0), (3, 1), (4, 2), (64, 3), (131, 5), (200, 6)] {
+        assert_eq!(listed(&mut node, session, first), WRITTEN[skipped..], "{first}");
+    }
+}
+
+#[test]
+fn only_a_check_of_a_whole_region_removes_it_from_the_list() {
+    for (offset, len, removed) in [
+        (3 * MIB, MIB, Some(3)),
+        (64 * MIB, MIB, Some(64)),
+        (130 * MIB, MIB, Some(130)),
+        (200 * MIB, MIB / 2, Some(200)),
+        (3 * MIB, MIB - BLOCK, None),
+        (LARGE - BLOCK, BLOCK, None),
+        (4 * MIB, MIB, None),
+    ] {
+        let (mut node, session) = crashed();
+        let len = len as u32;
+        let request = Request::Check { snapshot: None, base: None, offset, len, trust: true };
+        check(&mut node, session, request);
+        let mut expected = WRITTEN.to_vec();
+        expected.retain(|region| Some(*region) != removed);
+        assert_eq!(listed(&mut node, session, 0), expected, "{offset} {len}");
+    }
+}
+
+#[test]
+fn a_check_of_a_snapshot_leaves_the_region_listed() {
+    let (mut node, session) = crashed();
+    assert_eq!(node.ask(session, Request::Snapshot { snapshot: id(1), size: LARGE }), Reply::Done);
+    assert_eq!(check(&mut node, session, request(Some(id(1)), None, true)), "vvvv");
+    assert_eq!(listed(&mut node, session, 0), WRITTEN);
+}
+
+#[test]
+fn a_clone_inherits_the_unverified_regions_within_its_size() {
+    for (size, inherited) in [(64 * MIB, 3), (131 * MIB, 5), (LARGE, 7)] {
+        let (mut node, session) = crashed();
+        assert_eq!(node.ask(session, Request::Snapshot { snapshot: id(1), size }), Reply::Done);
+        let clone = Admin::CloneReplica {
+            volume: volume(2),
+            replica: replica(2),
+            incarnation: incarnation(2),
+            size,
+            source: replica(1),
+            snapshot: id(1),
+        };
+        node.admin(clone).unwrap();
+        let (session, _) = node.attach(2, 1, Role::Engine);
+        assert_eq!(listed(&mut node, session, 0), WRITTEN[..inherited], "{size}");
+    }
+}
+
+#[test]
+fn regions_of_a_closed_era_stay_verified_through_a_crash() {
+    let (mut node, session) = written();
+    assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
+    assert_eq!(node.write(session, MIB, filled(BLOCK, 2), 2), Reply::Done);
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    assert_eq!(listed(&mut node, session, 0), [1]);
+}

@@ -130,3 +130,12 @@ fn an_epoch_ends_with_its_attachment() {
     cluster.detach();
     assert_eq!(statuses(&cluster, 1, false), [Superseded(Epoch(1)), Plausible, Doubtful, Doubtful]);
 }
+
+#[test]
+fn initial_voter_is_a_member_before_its_first_heartbeat() {
+    let mut cluster = Cluster::new();
+    let voters = (1..=4).map(NodeId).collect();
+    cluster.member(metadata::Membership { voters, ..Default::default() });
+    assert!(is_member(&cluster.state, NodeId(4)));
+    assert!(!is_member(&cluster.state, NodeId(5)));
+}

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod timeouts;
+
 use super::*;
 use crate::leader::{HeartbeatTable, REPLACE_AFTER, Step};
 use crate::replace::Action;

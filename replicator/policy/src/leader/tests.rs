@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod heartbeats;
+
 use super::*;
 use crate::testing::{Cluster, VOLUME, info, info_with, pool, replica};
 use types::BootId;

@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod orphans;
+mod tasks;
+
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, location, pool, replica, snapshot};
 use metadata::Command;

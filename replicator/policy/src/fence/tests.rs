@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod ownership;
+
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, pool, replica};
 

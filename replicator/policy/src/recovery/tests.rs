@@ -1,5 +1,8 @@
 #![allow(clippy::unwrap_used)]
 
+mod catalogs;
+mod records;
+
 use super::*;
 use crate::catalog::{Update, update};
 use crate::testing::{Cluster, VOLUME, incarnation, info, location, pool, replica, snapshot};

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod pool_usage;
+
 use super::*;
 use crate::attachment::members;
 use crate::replace::{self, Action};

@@ -34,7 +34,6 @@ fn a_check_reports_damage_at_its_offset_in_the_volume() {
     let (mut node, session) = written();
     corrupt(&mut node, None, 15);
     node.fail_reads_of(stored(&node, None, 17));
-    node.events.clear();
 
     let len = 4 * BLOCK as u32;
     let part = Request::Check { snapshot: None, base: None, offset: 14 * BLOCK, len, trust: false };

@@ -16,6 +16,8 @@ const NODE: u64 = 2;
 const SIZE: u64 = 512 << 20;
 /// Ends a script that hangs. User-mode Linux is slow, so this is generous.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(400);
+/// On a busy host, a restart in the machine can take longer than the default of 30 s.
+const LONG_GRACE: &str = "device_grace_seconds = 400";
 
 /// Starts a lab with node 2 under user-mode Linux, or reports the test as skipped.
 async fn lab_or_skip(test: &str) -> Option<TestLab> {
@@ -37,12 +39,20 @@ async fn attach(client: &Client, id: &str, frontend: &str) -> Attachment {
     client.get_attachment(id).await.unwrap()
 }
 
+/// A script that sends `signal` to the replicator, and ends when init has started the next one.
+fn replace_replicator(signal: &str) -> String {
+    format!(
+        "old=$(pidof replicator); kill -{signal} $old\n\
+         until new=$(pidof replicator) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done"
+    )
+}
+
 /// Adds a setting to the replicator in the machine and restarts it.
 async fn configure(lab: &TestLab, setting: &str) {
     let config = lab::daemons::config_file(&lab.layout, NODE);
     let text = std::fs::read_to_string(&config).unwrap();
     std::fs::write(&config, format!("{setting}\n{text}")).unwrap();
-    run(lab, "kill -TERM $(pidof replicator)").await;
+    run(lab, &replace_replicator("TERM")).await;
     lab.wait_ready([NODE]).await.unwrap();
 }
 
@@ -56,10 +66,7 @@ async fn restart(lab: &TestLab, client: &Client, id: &str, signal: &str) {
     for &node in others {
         lab.signal(node, REPLICATOR, Signal::SIGSTOP, None).unwrap();
     }
-    let again = format!(
-        "old=$(pidof replicator); kill -{signal} $old\n\
-         until new=$(pidof replicator) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done"
-    );
+    let again = replace_replicator(signal);
     let ended = Job::start(&lab.layout, NODE, &again).unwrap().wait(SCRIPT_TIMEOUT).await;
     let second = client.clone().with_deadline(Duration::from_secs(1));
     eventually("node 2 is up", || async { Ok(second.get_node().await.is_ok()) }).await.unwrap();
@@ -119,6 +126,7 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
     let name = "postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon";
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
+    configure(&lab, LONG_GRACE).await;
     let id = volume(&lab, "database", SIZE).await.unwrap().volume_id;
     let attached = attach(&client, &id, "kernel-nbd").await;
     let device = &attached.device;
@@ -179,7 +187,7 @@ async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() 
     let name = "several_connections_lose_nothing_in_a_restart_and_the_device_expands";
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
-    configure(&lab, "nbd_connections = 4").await;
+    configure(&lab, &format!("{LONG_GRACE}\nnbd_connections = 4")).await;
     let id = volume(&lab, "wide", SIZE).await.unwrap().volume_id;
     let device = attach(&client, &id, "kernel-nbd").await.device;
     let verified = Job::start(
@@ -258,6 +266,7 @@ async fn an_encrypted_device_is_served_again_with_its_key_and_never_without() {
     let name = "an_encrypted_device_is_served_again_with_its_key_and_never_without";
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
+    configure(&lab, LONG_GRACE).await;
     let request = CreateVolumeRequest {
         name: "secret".into(),
         size_bytes: 1 << 20,

@@ -79,7 +79,6 @@ struct ReplicatorConfig {
     credentials: Option<PathBuf>,
     pool: PathBuf,
     priority_io: String,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
     pools: Vec<Pool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     replace_after_seconds: Option<u64>,

@@ -48,8 +48,7 @@ impl Fixture {
         let lab = Lab::up(&plan).await.unwrap();
         let config = config_file(&lab.layout, 1);
         let rest = fs::read_to_string(&config).unwrap();
-        // `holdfast-leave` needs `pools`, which a Kubernetes node always has.
-        let settings = "frontend = \"ublk\"\ndevice_grace_seconds = 3\npools = []";
+        let settings = "frontend = \"ublk\"\ndevice_grace_seconds = 3";
         fs::write(config, format!("{settings}\n{rest}")).unwrap();
         let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
         let claim = Claim {

@@ -1,8 +1,9 @@
-//! The division of the tests into suites (`.config/nextest.toml`).
+//! The division of the tests into suites (`.config/nextest.toml`, `tests/evidence/suites`).
 
 use regex::Regex;
 use std::fs;
-use tidy::{report, root};
+use std::path::Path;
+use tidy::{Crate, Imports, report, root};
 
 /// nextest accepts a name that matches nothing, so a renamed test would silently leave its suite.
 #[test]
@@ -20,5 +21,19 @@ fn tests_that_the_suites_name_exist() {
         }
     }
     assert!(names > 0, "this test no longer recognises the names");
+    report(&violations);
+}
+
+/// The record of a lab suite stays current when the module of another suite changes.
+#[test]
+fn modules_of_the_lab_tests_do_not_use_each_other() {
+    let folder = Path::new("tests/e2e/tests");
+    let read = |path: &Path| fs::read_to_string(root().join(path)).ok();
+    let imports = Imports::of(&Crate::load(&folder.join("main.rs"), &read));
+    let mut violations = Vec::new();
+    for entry in fs::read_dir(root().join(folder)).unwrap() {
+        let module = folder.join(entry.unwrap().file_name());
+        violations.extend(imports.against(&[(module.to_str().unwrap(), "")]));
+    }
     report(&violations);
 }

@@ -29,7 +29,8 @@ fn tests_that_the_suites_name_exist() {
 fn modules_of_the_lab_tests_do_not_use_each_other() {
     let folder = Path::new("tests/e2e/tests");
     let read = |path: &Path| fs::read_to_string(root().join(path)).ok();
-    let imports = Imports::of(&Crate::load(&folder.join("main.rs"), &read));
+    let tests = Crate::load(&folder.join("main.rs"), &read);
+    let imports = Imports::of(&tests);
     let mut violations = Vec::new();
     for entry in fs::read_dir(root().join(folder)).unwrap() {
         let module = folder.join(entry.unwrap().file_name());

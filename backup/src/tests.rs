@@ -3,8 +3,10 @@
 
 mod append_only;
 mod damage;
+mod directory;
 mod folders;
 mod long;
+mod manifest;
 mod s3;
 mod serve;
 mod store;
@@ -13,6 +15,7 @@ use crate::backend::Backend;
 use crate::error::Result;
 use crate::lock::Mode;
 use crate::{Backup, Created, Depth, Error, Manifest, Repository, Source, Target};
+use core::cell::RefCell;
 use core::time::Duration;
 use rustic_core::FileType;
 use rustic_core::repofile::BlobType;
@@ -210,6 +213,18 @@ fn only_changes_are_read_and_each_backup_stands_alone() {
 }
 
 #[test]
+fn progress_has_the_total_from_the_start() {
+    for (full, total) in [(false, 2), (true, 3)] {
+        let fixture = Fixture::with(&["abc."]);
+        let reports = RefCell::new(Vec::new());
+        let report = |done, total| reports.borrow_mut().push((done / REGION, total / REGION));
+        let source = Letters { data: "aXY.", map: "aXY.", day: 1 };
+        fixture.repository.back_up(&[&source], full, &report).unwrap();
+        assert_eq!(reports.take(), Vec::from_iter((1..=total).map(|done| (done, total))));
+    }
+}
+
+#[test]
 fn the_order_is_that_of_the_snapshots_whatever_their_dates() {
     let fixture = Fixture::with(&[]);
     for (data, day) in [("a", 1), ("b", 11), ("c", 2), ("d", 3)] {
@@ -362,6 +377,14 @@ fn only_shared_locks_coexist() {
     }
     fixture.store.set(Fault::Hides("locks"));
     assert!(lock(Exclusive).is_err());
+}
+
+#[test]
+fn a_lock_that_cannot_be_decoded_counts_as_exclusive() {
+    let fixture = Fixture::with(&[]);
+    fixture.repository.target.put("locks/damaged", "not a record").unwrap();
+    let shared = fixture.repository.locks().acquire(Mode::Shared, Duration::ZERO);
+    assert!(matches!(shared, Err(Error::Locked(_))));
 }
 
 #[test]

@@ -69,8 +69,10 @@ fn a_group_returns_from_one_moment() {
         ("data,wal@night data,wal!@night - - - - - - - data,wal!@night", "data=1 wal=1"),
         ("data,wal!", "data=1"),
         ("wal data,wal!", "data=backup? wal=1"),
+        ("wal data data,wal!", "data=2 wal=1"),
         // The group has ended, and must not hold its member back for ever.
         ("data,wal@night data@night", "data=2 wal=backup?"),
+        ("data,wal@night data,wal!@night data@night", "data=3 wal=backup?"),
         ("data,wal - - - - - - - data", "data=9 wal=backup?"),
         ("data,wal@night data@night wal@night", "data=2 wal=3"),
         ("data,wal wal - - - - - - data", "data=9 wal=2"),

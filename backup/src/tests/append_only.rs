@@ -43,6 +43,19 @@ fn a_release_ends_only_its_own_lock() {
 }
 
 #[test]
+fn a_hint_may_stay_out_of_date_but_an_outage_is_reported() {
+    let store = Store::default();
+    let target = target(&store);
+    store.set(Fault::AppendOnly);
+    target.put_hint("hint", "old").unwrap();
+    target.put_hint("hint", "new").unwrap();
+    assert_eq!(target.get("hint").unwrap().unwrap(), "old");
+
+    store.set(Fault::ErrorAfter(0));
+    assert!(matches!(target.put_hint("hint", "new"), Err(Error::Target { .. })));
+}
+
+#[test]
 fn an_interrupted_creation_is_completed() {
     let store = Store::default();
     let target = target(&store);

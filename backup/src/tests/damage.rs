@@ -158,8 +158,17 @@ fn a_backup_stores_again_the_trees_that_it_finds_damaged() {
     fixture.flip(&object_path(FileType::Pack, &pack), 20);
     // Another snapshot with the same contents would have the same tree.
     let source = Letters { data: "abc", map: "abc.", day: 1 };
-    fixture.repository.back_up(&[&source], false, &|_, _| ()).unwrap();
-    assert_eq!(fixture.contents().last().unwrap(), "abc");
+    for fault in [Fault::None, Fault::Drops("holdfast/damaged")] {
+        let fork = fixture.fork();
+        fork.store.set(fault);
+        fork.repository.back_up(&[&source], false, &|_, _| ()).unwrap();
+        fork.store.set(Fault::None);
+        // Without the note, a reader may choose the damaged copy.
+        if let Fault::Drops(_) = fault {
+            fork.verify();
+        }
+        assert_eq!(fork.contents().last().unwrap(), "abc", "{fault:?}");
+    }
 }
 
 #[test]

@@ -46,17 +46,23 @@ fn back_up(fixture: &Fixture, segments: &[u32], lost_offset: Option<u64>) -> cra
     fixture.repository.back_up(&[&source], false, &|_, _| ()).unwrap().remove(0).backup
 }
 
+/// Returns the client's end of a connection.
+fn serve(fixture: &Fixture, backup: crate::Backup) -> UnixStream {
+    let repository = Repository {
+        target: fixture.repository.target.clone(),
+        key: fixture.repository.key.clone(),
+    };
+    let disk = Disk::open(repository, backup, None).unwrap();
+    let (near, far) = UnixStream::pair().unwrap();
+    std::thread::spawn(move || disk.serve(far));
+    near
+}
+
 struct Client(NbdClient<UnixStream>);
 
 impl Client {
     fn connect(fixture: &Fixture, backup: crate::Backup) -> Self {
-        let repository = Repository {
-            target: fixture.repository.target.clone(),
-            key: fixture.repository.key.clone(),
-        };
-        let disk = Disk::open(repository, backup, None).unwrap();
-        let (mut near, far) = UnixStream::pair().unwrap();
-        std::thread::spawn(move || disk.serve(far));
+        let mut near = serve(fixture, backup);
         let export = nbd::client::handshake(&mut near, b"").unwrap();
         assert_eq!(export.size, SIZE_BYTES);
         Self(NbdClient::new(near, &export))
@@ -146,4 +152,43 @@ fn reading_continues_after_an_outage_and_after_pruning() {
     let pruned = fixture.repository.prune().unwrap();
     assert!(matches!(pruned, crate::Pruned::Freed { bytes } if bytes > REGION), "it has repacked");
     assert!(client.has_segment(1));
+}
+
+/// QEMU and nbd-client negotiate like this, but the crate `nbd` cannot.
+#[test]
+fn the_export_is_described_on_request_and_opened_by_the_option_go() {
+    const INFO: u32 = 6;
+    const GO: u32 = 7;
+    const REPLY_ACK: u32 = 1;
+    const REPLY_INFO: u32 = 3;
+    let fixture = Fixture::with(&[]);
+    let mut connection = serve(&fixture, back_up(&fixture, &[0], None));
+    let mut greeting = [0; 18];
+    connection.read_exact(&mut greeting).unwrap();
+    let fixed_newstyle = 1_u32;
+    connection.write_all(&fixed_newstyle.to_be_bytes()).unwrap();
+
+    for option in [INFO, GO] {
+        // An empty name, and no particular information.
+        let data = [0; 6];
+        let length = data.len() as u32;
+        let request = [&b"IHAVEOPT"[..], &option.to_be_bytes(), &length.to_be_bytes(), &data];
+        connection.write_all(&request.concat()).unwrap();
+        let description = receive_reply(&mut connection, option, REPLY_INFO);
+        assert_eq!(description[2..10], SIZE_BYTES.to_be_bytes());
+        assert!(receive_reply(&mut connection, option, REPLY_ACK).is_empty());
+    }
+    let export = nbd::Export { size: SIZE_BYTES, ..nbd::Export::default() };
+    assert!(Client(NbdClient::new(connection, &export)).has_segment(0));
+}
+
+/// Returns the data of a reply, which must be of this `kind`.
+fn receive_reply(connection: &mut UnixStream, option: u32, kind: u32) -> Vec<u8> {
+    let mut header = [0; 20];
+    connection.read_exact(&mut header).unwrap();
+    let field = |offset: usize| u32::from_be_bytes(header[offset..offset + 4].try_into().unwrap());
+    assert_eq!((field(8), field(12)), (option, kind));
+    let mut data = vec![0; field(16) as usize];
+    connection.read_exact(&mut data).unwrap();
+    data
 }

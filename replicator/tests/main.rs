@@ -1,6 +1,7 @@
 //! Integration tests of the daemon, on loopback addresses.
 #![allow(clippy::unwrap_used)]
 
+mod added_pool;
 mod bit_rot;
 mod common;
 mod control_plane;
@@ -18,3 +19,4 @@ mod shares;
 mod snapshots;
 mod stalled;
 mod stalled_jobs;
+mod superseded;

@@ -34,7 +34,11 @@ fn hold(thread: Pid) {
 }
 
 async fn ends_without(name: &'static str) {
-    let mut cluster = Cluster::start_with(1, |_| {}).await;
+    // A thread that happens to be held while it writes the Raft log gets the I/O timeout.
+    let mut cluster = Cluster::start_with(1, |daemon| {
+        daemon.set("io-timeout-seconds", Timeouts::default().disk.as_secs());
+    })
+    .await;
     let thread = thread_named(cluster.node(1).pid().unwrap(), name);
     tokio::task::spawn_blocking(move || hold(thread)).await.unwrap();
     failure_of(cluster.node(1)).await;

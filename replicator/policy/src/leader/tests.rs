@@ -239,3 +239,20 @@ fn fenced_volume_that_is_not_used_again_is_rebuilt_after_the_delay() {
         assert_eq!(first_action(&mut HeartbeatTable::new(at(0)), &cluster, 0), (rebuild, due));
     }
 }
+
+#[test]
+fn rebuild_is_reported_as_blocked_while_no_pool_has_space_for_the_data() {
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.done(Command::ModifyVolume { volume: VOLUME, modified: 0, repl: Some(3), class: None });
+    for (free, is_blocked) in [(1 << 20, true), (info(3).pools[0].bytes, false)] {
+        let mut table = HeartbeatTable::new(at(0));
+        for node in [1, 2] {
+            let used = Pool { allocated: [(replica(node), 1 << 29)].into(), ..Pool::default() };
+            table.record_heartbeat(info(node), [(pool(node), used)].into(), at(0));
+        }
+        let spare = Pool { free, ..Pool::default() };
+        table.record_heartbeat(info(3), [(pool(3), spare)].into(), at(0));
+        let blocked = table.blocked_rebuilds(&cluster.state, at(0));
+        assert_eq!(blocked.contains_key(&VOLUME), is_blocked, "{blocked:?}");
+    }
+}

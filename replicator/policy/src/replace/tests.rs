@@ -576,3 +576,15 @@ fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
         assert_eq!(cluster.next(&[2]), "rebuild on 1");
     }
 }
+
+#[test]
+fn a_volume_is_well_placed_unless_its_class_exists_and_a_replica_lacks_it() {
+    use PoolClass::{High, Low, Medium};
+    let classes = [Low, Low, High];
+    for (class, expected) in [(Low, true), (Medium, true), (High, false)] {
+        let mut cluster = classed(2, &classes);
+        cluster.modify(None, Some(Some(class)));
+        let state = &cluster.state;
+        assert_eq!(is_well_placed(state, &state.volumes[&VOLUME], &classes), expected, "{class:?}");
+    }
+}

@@ -131,3 +131,20 @@ fn older_image_and_replica_without_a_head_are_never_the_newest() {
         assert!(result.doubt.is_some());
     }
 }
+
+#[test]
+fn recovery_cancels_a_move_to_another_node() {
+    let mut cluster = Cluster::attached(&[1]);
+    let to = metadata::NewReplica {
+        node: NodeId(2),
+        pool: pool(2),
+        replica: replica(2),
+        incarnation: incarnation(2),
+        seed: None,
+    };
+    let added = cluster.state.volumes[&VOLUME].added;
+    cluster.done(Command::MoveReplica { volume: VOLUME, added, from: replica(1), to });
+    let is_leaving = |state: &State| state.volumes[&VOLUME].replicas[&replica(1)].leaving;
+    assert!(is_leaving(&cluster.state));
+    assert!(!is_leaving(&plan(&[survivor(&cluster.state, 1)], &on(1)).unwrap().state));
+}

@@ -95,3 +95,15 @@ fn regions_of_a_closed_era_stay_verified_through_a_crash() {
     let (session, _) = node.attach(1, 2, Role::Engine);
     assert_eq!(listed(&mut node, session, 0), [1]);
 }
+
+#[test]
+fn a_shutdown_keeps_the_list_and_the_checksums_of_what_was_written_since_the_crash() {
+    let (mut node, session) = crashed();
+    assert_eq!(node.write(session, 0, filled(2 * BLOCK, 2), 1), Reply::Done);
+    node.admin(Admin::Shutdown).unwrap();
+    let mut node = node.restart(1);
+    corrupt(&mut node, None, 1);
+    let (session, _) = node.attach(1, 3, Role::Engine);
+    assert_eq!(listed(&mut node, session, 0), WRITTEN);
+    assert_eq!(&check(&mut node, session, request(None, None, false))[..2], "vD");
+}

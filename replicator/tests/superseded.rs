@@ -1,0 +1,32 @@
+//! A leader returns after the cluster has been recovered without it (R32).
+
+use crate::common::{Cluster, until};
+use client::api::RecoverClusterRequest;
+use nix::sys::signal::Signal;
+
+/// As the only voter it needs nobody's answer, and the new leader sends nothing to a removed node.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn only_voter_finds_out_by_itself_that_it_no_longer_leads() {
+    let mut cluster = Cluster::start_with(1, |_| {}).await;
+    cluster.add().start().unwrap();
+    cluster.ready(2).await;
+    let former = cluster.client(1);
+    let survivor = cluster.client(2);
+
+    cluster.node(1).signal(Signal::SIGSTOP).unwrap();
+    until("the survivor is recovered", async || {
+        let preview = RecoverClusterRequest { user: "test".into(), ..Default::default() };
+        let plan = survivor.recover_cluster(preview.clone()).await.ok()?;
+        let request = RecoverClusterRequest { confirmed: Some(plan), ..preview };
+        survivor.recover_cluster(request).await.ok()
+    })
+    .await;
+    survivor.remove_node(1).await.unwrap();
+
+    cluster.node(1).signal(Signal::SIGCONT).unwrap();
+    until("the former leader has stepped down", async || {
+        former.get_node().await.ok().filter(|node| node.leader != 1)
+    })
+    .await;
+    assert_eq!(survivor.get_cluster().await.unwrap().leader, 2);
+}

@@ -1,16 +1,19 @@
 //! A leader returns after the cluster has been recovered without it (R32).
 
 use crate::common::{Cluster, until};
-use client::api::RecoverClusterRequest;
+use client::api::{AddNodeRequest, RecoverClusterRequest};
 use nix::sys::signal::Signal;
 
 /// As the only voter it needs nobody's answer, and the new leader sends nothing to a removed node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn only_voter_finds_out_by_itself_that_it_no_longer_leads() {
     let mut cluster = Cluster::start_with(1, |_| {}).await;
-    cluster.add().start().unwrap();
-    cluster.ready(2).await;
     let former = cluster.client(1);
+    let control_address = cluster.add().control_address.clone();
+    cluster.node(2).start().unwrap();
+    let learner = AddNodeRequest { node: 2, name: "node-2".into(), control_address };
+    former.add_node(learner).await.unwrap();
+    cluster.ready(2).await;
     let survivor = cluster.client(2);
 
     cluster.node(1).signal(Signal::SIGSTOP).unwrap();

@@ -4,9 +4,9 @@ use crate::common::{Cluster, until};
 use client::api::{AddNodeRequest, RecoverClusterRequest};
 use nix::sys::signal::Signal;
 
-/// As the only voter it needs nobody's answer, and the new leader sends nothing to a removed node.
+/// As the only voter, it would never step down for lack of a quorum.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn only_voter_finds_out_by_itself_that_it_no_longer_leads() {
+async fn only_voter_steps_down_even_if_it_has_been_removed() {
     let mut cluster = Cluster::start_with(1, |_| {}).await;
     let former = cluster.client(1);
     let control_address = cluster.add().control_address.clone();

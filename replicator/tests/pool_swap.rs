@@ -1,7 +1,7 @@
 //! R11 with complete daemons: a node returns with the wrong pool, or with an old image of its pool.
 
 use crate::common::{Cluster, failure_of, nbd, until, volume_of};
-use client::api::{CreateVolumeRequest, NodeState, ReplicaStatus};
+use client::api::{CreateVolumeRequest, NodeState, PoolState, ReplicaStatus};
 use types::PoolId;
 use uuid::Uuid;
 
@@ -106,4 +106,28 @@ async fn old_image_of_a_pool_is_detected() {
         there.compare_replicas(id).await.ok().filter(|compared| compared.replicas == 2)
     });
     assert_eq!(compared.await.different_blocks, 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn blank_disk_at_another_path_stands_for_the_lost_pool() {
+    let mut cluster = Cluster::start_with(1, |_| {}).await;
+    let client = cluster.client(1);
+    let request = CreateVolumeRequest { repl: 1, ..volume_of("v", 16 << 20) };
+    let lost = client.create_volume(request).await.unwrap().replicas.remove(0).pool_id;
+
+    let daemon = cluster.node(1);
+    daemon.stop().unwrap();
+    std::fs::remove_file(&daemon.pool).unwrap();
+    daemon.pool.set_extension("blank");
+    std::fs::File::create(&daemon.pool).unwrap().set_len(256 << 20).unwrap();
+    daemon.start().unwrap();
+
+    let pools = until("the node lists the lost pool", async || {
+        let pools = client.get_node().await.ok()?.pools;
+        pools.iter().any(|pool| pool.pool_id == lost).then_some(pools)
+    })
+    .await;
+    assert_eq!(pools.len(), 1, "{pools:?}");
+    assert_eq!(pools[0].state(), PoolState::Blank);
+    assert_eq!(pools[0].path, daemon.pool.display().to_string());
 }

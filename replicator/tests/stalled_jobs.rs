@@ -6,7 +6,6 @@ use client::api::{CreateVolumeRequest, JobReport, PoolMode, ReportJobsRequest};
 use health::{Condition, Health, Observer, assess};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "only in `make prove`"]
 async fn stalled_drain_schedule_and_merge_are_reported_until_they_end() {
     let cluster = Cluster::start().await;
     let one = cluster.client(1);

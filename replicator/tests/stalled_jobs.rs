@@ -26,7 +26,7 @@ async fn stalled_drain_schedule_and_merge_are_reported_until_they_end() {
     let mut observer = Observer::new(one.clone());
     for (job, error) in [
         ("the drain of v has made no progress", "no other pool can take the replica"),
-        ("shop/nightly has made no progress", "access denied"),
+        ("schedule shop/nightly fails", "access denied"),
         ("the merge of the pool of", "cannot read the disk"),
     ] {
         let reason = until(job, async || {

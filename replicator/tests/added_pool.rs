@@ -1,6 +1,6 @@
 //! A pool that is added to a running daemon, and is not in its configuration.
 
-use crate::common::{Cluster, nbd, until, volume_of};
+use crate::common::{Cluster, create_blank_disk, nbd, until, volume_of};
 use client::api::{AddPoolRequest, CreateVolumeRequest, PoolMode};
 
 const SIZE: u64 = 16 << 20;
@@ -11,7 +11,7 @@ async fn added_pool_takes_a_replica_and_is_opened_again_after_a_restart() {
     let client = cluster.client(1);
     let configured = client.get_node().await.unwrap().pools.remove(0);
     let path = cluster.node(1).pool.with_extension("added");
-    std::fs::File::create(&path).unwrap().set_len(256 << 20).unwrap();
+    create_blank_disk(&path);
     let request = AddPoolRequest { path: path.display().to_string(), ..AddPoolRequest::default() };
     let added = client.add_pool(request.clone()).await.unwrap();
     assert!(!added.configured);

@@ -1,6 +1,6 @@
 //! R11 with complete daemons: a node returns with the wrong pool, or with an old image of its pool.
 
-use crate::common::{Cluster, failure_of, nbd, until, volume_of};
+use crate::common::{Cluster, create_blank_disk, failure_of, nbd, until, volume_of};
 use client::api::{CreateVolumeRequest, NodeState, PoolState, ReplicaStatus};
 use types::PoolId;
 use uuid::Uuid;
@@ -36,7 +36,7 @@ async fn no_replica_is_created_in_a_swapped_pool() {
     creating.abort();
     let right = pool.with_extension("right");
     std::fs::rename(&pool, &right).unwrap();
-    std::fs::File::create(&pool).unwrap().set_len(256 << 20).unwrap();
+    create_blank_disk(&pool);
     let id = cluster.id;
     let other = PoolId(Uuid::new_v4());
     data::init_pool(&pool, id, other, false).unwrap();
@@ -119,7 +119,7 @@ async fn blank_disk_at_another_path_stands_for_the_lost_pool() {
     daemon.stop().unwrap();
     std::fs::remove_file(&daemon.pool).unwrap();
     daemon.pool.set_extension("blank");
-    std::fs::File::create(&daemon.pool).unwrap().set_len(256 << 20).unwrap();
+    create_blank_disk(&daemon.pool);
     daemon.start().unwrap();
 
     let pools = until("the node lists the lost pool", async || {

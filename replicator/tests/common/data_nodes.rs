@@ -51,7 +51,7 @@ impl DataNodes {
             Self { dir, cluster, volume, nodes: vec![], version: IsrVersion(1), isr: vec![] };
         for id in 1..=nodes {
             let pool = fixture.dir.path().join(format!("pool{id}"));
-            std::fs::File::create(&pool).unwrap().set_len(256 << 20).unwrap();
+            super::create_blank_disk(&pool);
             let pool_id = PoolId(Uuid::new_v4());
             data::init_pool(&pool, cluster, pool_id, false).unwrap();
             let address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();

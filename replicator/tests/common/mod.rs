@@ -7,6 +7,7 @@ use client::Client;
 use client::api::CreateVolumeRequest;
 use kit::daemon::Daemon;
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -28,6 +29,11 @@ pub async fn failure_of(daemon: &mut Daemon) -> String {
     let status = until("the daemon exits", async || daemon.try_wait().unwrap()).await;
     assert_eq!(status.code(), Some(1));
     daemon.log().lines().last().unwrap().to_owned()
+}
+
+/// Creates a sparse file that is large enough for a pool.
+pub fn create_blank_disk(path: &Path) {
+    std::fs::File::create(path).unwrap().set_len(256 << 20).unwrap();
 }
 
 /// A request for a volume of `size` bytes with two replicas, one of them on node 1.
@@ -73,7 +79,7 @@ impl Cluster {
         std::fs::create_dir(&home).unwrap();
         let program = env!("CARGO_BIN_EXE_replicator");
         let mut daemon = Daemon::new(program.as_ref(), &home, self.id, node as u64);
-        std::fs::File::create(&daemon.pool).unwrap().set_len(256 << 20).unwrap();
+        create_blank_disk(&daemon.pool);
         data::init_pool(&daemon.pool, self.id, PoolId(Uuid::new_v4()), false).unwrap();
         daemon.set("rebalance-pools", false);
         daemon.set("rebalance-locality", false);

@@ -291,3 +291,15 @@ fn scrub_finds_unread_corruption_at_a_steady_pace() {
     assert_eq!((world.differing, world.replicas[1].value(300)), (1, 7));
     world.replicas[1].blocks.insert(300, was);
 }
+
+#[test]
+fn concurrent_reads_of_a_corrupt_block_share_one_check() {
+    let (mut world, slot) = written();
+    world.replicas[0].rot(3);
+    for _ in 0..4 {
+        world.read(slot, 3);
+    }
+    world.run(ms(1000));
+    assert_eq!(world.repaired, [1, 0]);
+    assert_eq!(world.checks, 1);
+}

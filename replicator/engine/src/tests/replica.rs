@@ -48,7 +48,7 @@ pub(super) struct Replica {
     pub(super) last_closed: EraStamp,
     pub(super) sealed: (Epoch, EngineInstance),
     pub(super) boot: u128,
-    mark: IsrMark,
+    pub(super) mark: IsrMark,
     /// The boot of the last write since the last clean stop.
     pub(super) in_use: Option<u128>,
     pub(super) sessions: BTreeMap<SessionKey, Session>,

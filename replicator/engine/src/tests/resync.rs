@@ -1,7 +1,7 @@
 //! Resync of returning replicas (R19), including while snapshots are taken and deleted (R26).
 
 use super::attach::ms;
-use super::world::World;
+use super::world::{World, replica_id};
 use crate::core::Member;
 use crate::{Input, MemberRole, ResyncWindow, SnapshotTaken};
 use types::{BLOCK, BlockOp, Era, REGION};
@@ -237,4 +237,53 @@ fn resync_keeps_to_its_window() {
     let narrow = rate_beside_writes(REGION / 8);
     let wide = rate_beside_writes(REGION / 2);
     assert!((3.0..6.0).contains(&(wide / narrow)), "{narrow:.0} and {wide:.0} MiB/s");
+}
+
+/// Three replicas, of which the last is down and has missed a write.
+fn degraded() -> (World, usize) {
+    let (mut world, slot) = World::active(3);
+    world.kill(2, false);
+    world.write(slot, 1, 1, true);
+    world.run(ms(3000));
+    assert_eq!(world.isr(), [0, 1]);
+    (world, slot)
+}
+
+/// R21.
+#[test]
+fn resync_has_background_priority_and_the_users_io_does_not() {
+    let (mut world, slot) = degraded();
+    assert_eq!(world.slots[slot].background_requests, 0);
+    world.revive(2);
+    world.run(ms(3000));
+    assert!(world.slots[slot].background_requests > 0);
+}
+
+/// R30.
+#[test]
+fn isr_marks_list_a_replica_again_once_it_has_rejoined() {
+    let listed = |world: &World| {
+        let mark = world.replicas[1].mark;
+        [0, 1, 2].map(|index| mark.lists(replica_id(index)))
+    };
+    let (mut world, _) = degraded();
+    assert_eq!(listed(&world), [true, true, false]);
+    world.revive(2);
+    world.run(ms(3000));
+    assert_eq!(listed(&world), [true, true, true]);
+}
+
+#[test]
+fn reconnect_skips_its_backoff_only_when_the_node_comes_back() {
+    let (mut world, slot) = degraded();
+    let mut connects = |down: &[usize]| {
+        let members = (0..3).map(|index| world.member(index, 0, down)).collect();
+        let links = world.links.len();
+        world.step(slot, Input::Members(members));
+        world.links.len() > links
+    };
+    assert!(!connects(&[]));
+    assert!(!connects(&[2]));
+    assert!(!connects(&[2]));
+    assert!(connects(&[]));
 }

@@ -42,14 +42,16 @@ impl World {
 
 #[test]
 fn concurrent_writes_to_sectors_of_one_block_all_survive() {
-    let (mut world, slot) = written(2, &[0, 1], 0);
-    let writes: Vec<IoId> = (0..8)
-        .map(|sector| world.write_sectors(slot, 8 + sector, 1, 0x10 + sector as u8))
-        .collect();
-    world.run(ms(50));
-    assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))));
-    assert_eq!(world.values(&[0, 1], 1), [0x1716_1514_1312_1110; 2]);
-    assert_eq!(world.values(&[0, 1], 2), [OLD; 2]);
+    for block in [0, 1] {
+        let (mut world, slot) = written(2, &[0, 1], 0);
+        let writes: Vec<IoId> = (0..8)
+            .map(|sector| world.write_sectors(slot, 8 * block + sector, 1, 0x10 + sector as u8))
+            .collect();
+        world.run(ms(50));
+        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))));
+        assert_eq!(world.values(&[0, 1], block), [0x1716_1514_1312_1110; 2]);
+        assert_eq!(world.values(&[0, 1], block + 1), [OLD; 2]);
+    }
 }
 
 #[test]

@@ -138,6 +138,8 @@ pub(super) struct Slot {
     /// For each `SpaceWait` output, whether writes were waiting.
     pub(super) space_waits: Vec<bool>,
     pub(super) activations: Vec<Vec<usize>>,
+    /// The number of requests that were sent with background priority.
+    pub(super) background_requests: u64,
     links: BTreeMap<u64, usize>,
 }
 
@@ -166,6 +168,8 @@ pub(super) struct World {
     pub(super) repaired: Vec<u64>,
     /// Whether the last intact copy of a block may be corrupted.
     pub(super) may_lose_blocks: bool,
+    /// The number of checks of a region that have ended.
+    pub(super) checks: u64,
     /// The last report of each region.
     pub(super) lost: BTreeMap<u32, Vec<types::LostBlocks>>,
     /// Whether the block device outlives its engines (R14).
@@ -211,6 +215,7 @@ impl World {
             disk: (20_000, 600_000),
             power_lost: vec![None; count],
             repaired: vec![0; count],
+            checks: 0,
             lost: BTreeMap::new(),
             may_lose_blocks: false,
             resumed: false,
@@ -272,6 +277,7 @@ impl World {
             reverted: Vec::new(),
             space_waits: Vec::new(),
             activations: Vec::new(),
+            background_requests: 0,
             links: BTreeMap::new(),
         });
         self.step(slot, Input::Start);
@@ -352,7 +358,8 @@ impl World {
                 let due = self.ordered(key, true);
                 self.post(due, Event::Hello { key, hello });
             }
-            Output::Send { link, seq, request, .. } => {
+            Output::Send { link, seq, request, background } => {
+                self.slots[slot].background_requests += u64::from(background);
                 let key = (slot, link.0);
                 assert!(self.slots[slot].links.contains_key(&link.0), "sent on a closed link");
                 let due = self.ordered(key, true);
@@ -381,7 +388,10 @@ impl World {
                 self.slots[slot].replica_failed.push(index_of(replica));
             }
             Output::Repaired { replica, blocks } => self.repaired[index_of(replica)] += blocks,
-            Output::Checked { region, lost } => drop(self.lost.insert(region, lost)),
+            Output::Checked { region, lost } => {
+                self.checks += 1;
+                self.lost.insert(region, lost);
+            }
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
             Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),

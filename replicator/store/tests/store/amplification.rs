@@ -240,6 +240,19 @@ fn a_stream_adds_no_flush_to_those_of_commits() {
     assert_eq!(volume.flushes, 50);
 }
 
+#[test]
+fn two_streams_that_take_turns_need_no_more_flushes_than_each_alone() {
+    let [one, two] = [1, 2].map(|streams| {
+        let mut volume = Counted::allocated();
+        volume.flushes = 0;
+        for region in 0..8 {
+            volume.write((1..=streams).map(|stream| stream * GIB + region * MIB), MIB);
+        }
+        volume.flushes
+    });
+    assert!(two <= 2 * one, "{two} flushes for two streams, {one} for one");
+}
+
 /// A database changes 1 % of its pages at random in each hour, and the last 24 hourly snapshots are kept.
 /// Returns the volume, and the bytes written per changed byte in the last four of these `hours`.
 fn hourly_snapshots(feature: Option<PoolFeature>, hours: u8) -> (Counted, f64) {

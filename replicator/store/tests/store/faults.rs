@@ -338,6 +338,27 @@ fn checksum_is_not_learned_during_a_write() {
 }
 
 #[test]
+fn comparison_learns_no_checksum_of_a_block_that_was_overwritten_meanwhile() {
+    const LEN: u64 = 64 << 10;
+    let (mut node, session) = attached();
+    assert_eq!(node.write(session, 0, filled(LEN, 1), 1), Reply::Done);
+    node.disk.persist();
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    // This loads the checksum page, so the next disk read is of the data.
+    node.read(session, 0, LEN as u32);
+    assert!(!node.verifies(0));
+
+    let comparison = node.send(session, Request::Hash { offset: 0, len: LEN });
+    let id = node.hold().id;
+    assert_eq!(node.write(session, 0, filled(LEN, 2), 1), Reply::Done);
+    node.step(store::Input::Io { id, result: store::IoResult::Read(Ok(filled(LEN, 1))) });
+    node.complete_all();
+    assert!(matches!(node.take(session, comparison), Some(Reply::Hashes(_))));
+    assert_eq!(node.read(session, 0, LEN as u32), filled(LEN, 2));
+}
+
+#[test]
 fn read_concurrent_with_a_write_is_not_reported_as_corrupt() {
     let (mut node, one) = attached();
     assert_eq!(node.write(one, 0, filled(4096, 1), 1), Reply::Done);

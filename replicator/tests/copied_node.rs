@@ -1,5 +1,4 @@
-//! R34 and R11 with complete daemons: a copy of node 2, which has the only replica of a volume that
-//! node 1 uses, runs beside it or in its place.
+//! R34 and R11 with complete daemons: a copy of a node runs beside it or in its place.
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
@@ -11,6 +10,7 @@ const SIZE: u64 = 16 << 20;
 const OLD: u8 = 1;
 const NEW: u8 = 2;
 
+/// Node 1 uses a volume whose only replica is on node 2.
 /// Returns the volume's id and device, and a copy of node 2 that lacks the last flushed write.
 async fn copy_and_overwrite(cluster: &mut Cluster) -> (String, nbd::Client, Daemon) {
     let one = cluster.client(1);
@@ -106,4 +106,23 @@ async fn io_waits_while_an_older_copy_runs_in_the_place_of_a_node() {
     copy.stop().unwrap();
     cluster.node(2).start().unwrap();
     assert_eq!(read.await.unwrap(), [NEW; 4096]);
+}
+
+/// It could elect itself, so no leader would refuse it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn copy_of_the_only_voter_does_not_start_beside_it() {
+    let mut cluster = Cluster::start_with(1, |_| {}).await;
+    cluster.node(1).stop().unwrap();
+    let mut copy = cluster.node(1).copy().unwrap();
+    cluster.node(1).start().unwrap();
+    cluster.ready(1).await;
+
+    copy.start().unwrap();
+    let refusal = format!("already running at {}", address(cluster.node(1)));
+    until("the copy is refused", async || {
+        let log = copy.log();
+        assert!(!log.contains("this node is now the leader"), "the copy leads");
+        log.contains(&refusal).then_some(())
+    })
+    .await;
 }

@@ -6,6 +6,7 @@ mod bit_rot;
 mod common;
 mod control_plane;
 mod copied_node;
+mod creation;
 mod damage;
 mod data_path;
 mod group_snapshots;

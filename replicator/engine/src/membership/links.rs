@@ -32,6 +32,9 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
         Link::Sealing { since, .. } if now.since(since) > seal_timeout(bus, member) => {
             bus.fail_link(index, "the seal timed out");
         }
+        // A replica refuses a ping that follows the `Close`, which would make the stop unclean. The
+        // stop's own timeout covers a replica that never answers.
+        Link::Up { .. } if matches!(bus.phase(), Phase::Stopping(StopStep::Closing)) => {}
         Link::Up { .. } if now.since(member.heard) > bus.config().timeouts.link => {
             bus.set_silent(index);
             bus.fail_link(index, "the replica stopped responding");

@@ -670,8 +670,9 @@ fn the_next_engine_does_not_wait_for_the_lease_of_one_that_stopped() {
     while !closing(world.slots[slot].engine.core().phase()) {
         world.run(core::time::Duration::from_micros(50));
     }
-    world.replicas[1].stuck_until = world.now.after(ms(60));
-    world.run(ms(100));
+    // Long enough for a ping to become due.
+    world.replicas[1].stuck_until = world.now.after(ms(900));
+    world.run(ms(1000));
     assert_eq!(world.slots[slot].stopped, Some(true));
     let next = world.attach(1, &[]);
     world.run(ms(200));

@@ -36,6 +36,8 @@ pub(super) struct SnapshotData {
 pub(super) struct Session {
     pub(super) hello: Hello,
     pub(super) sealed: bool,
+    /// Like the real store, it refuses all requests while a clean close is being written.
+    pub(super) closing: bool,
 }
 
 #[derive(Clone)]
@@ -192,7 +194,7 @@ impl Replica {
         if hello.role != Role::Reader && older {
             return Err(WireError::Fenced { sealed: epoch });
         }
-        self.sessions.insert(key, Session { hello, sealed: false });
+        self.sessions.insert(key, Session { hello, sealed: false, closing: false });
         Ok(())
     }
 

@@ -106,7 +106,12 @@ impl World {
         if replica.in_flight.values().all(|count| *count == 0) {
             replica.progress = self.now;
         }
-        let Some(session) = replica.sessions.get(&key) else { return };
+        let Some(session) = replica.sessions.get_mut(&key) else { return };
+        if session.closing {
+            let refusal = WireError::Invalid { reason: "the session is being closed".into() };
+            return self.answer(index, key, seq, Reply::Failed(refusal), false);
+        }
+        session.closing = matches!(request, Request::Close { clean: true });
         match request {
             Request::Seal => match replica.seal(key, seq) {
                 Ok(closed) => {

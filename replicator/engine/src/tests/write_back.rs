@@ -210,13 +210,17 @@ fn full_replica_leaves_the_isr_only_if_it_had_reported_space() {
 
 #[test]
 fn write_waits_for_space_if_a_replica_refuses_it_before_the_local_one_has_it() {
-    let (mut world, slot) = writing_back();
-    world.replicas[0].late = 2 * ROUND_TRIP;
+    let (mut world, slot) = World::active(3);
+    world.step(slot, Input::WriteBack(true));
+    world.write(slot, 0, 1, true);
+    world.run(1000 * MS);
+    world.replicas[0].late = ROUND_TRIP;
+    world.replicas[2].late = 2 * ROUND_TRIP;
     world.replicas[1].full = true;
     let write = world.write(slot, 300, 1, false);
     world.run(400 * MS);
     assert_eq!(world.result(write), None);
-    assert_eq!(world.isr(), [0, 1]);
+    assert_eq!(world.isr(), [0, 1, 2]);
 }
 
 /// A successor would accept either of them as its source, although only one may have the write.

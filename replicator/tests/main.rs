@@ -1,6 +1,7 @@
 //! Integration tests of the daemon, on loopback addresses.
 #![allow(clippy::unwrap_used)]
 
+mod absent_voter;
 mod added_pool;
 mod bit_rot;
 mod common;

@@ -48,13 +48,8 @@ pub fn volume_of(name: &str, size: u64) -> CreateVolumeRequest {
 }
 
 impl Cluster {
-    /// Starts three nodes.
-    pub async fn start() -> Self {
-        Self::start_with(3, |_| {}).await
-    }
-
-    /// Starts this many initial voters, applying `change` to each one's settings.
-    pub async fn start_with(voters: usize, change: impl Fn(&mut Daemon)) -> Self {
+    /// This many initial voters; not started.
+    pub fn create(voters: usize) -> Self {
         // Not /tmp: the pool needs direct I/O, which a tmpfs may not have.
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let mut cluster = Self { nodes: Vec::new(), id: ClusterId(Uuid::new_v4()), directory };
@@ -62,6 +57,17 @@ impl Cluster {
             cluster.add();
         }
         cluster.readdress();
+        cluster
+    }
+
+    /// Starts three nodes.
+    pub async fn start() -> Self {
+        Self::start_with(3, |_| {}).await
+    }
+
+    /// Starts this many initial voters, applying `change` to each one's settings.
+    pub async fn start_with(voters: usize, change: impl Fn(&mut Daemon)) -> Self {
+        let mut cluster = Self::create(voters);
         for daemon in &mut cluster.nodes {
             change(daemon);
             daemon.start().unwrap();

@@ -115,7 +115,7 @@ impl ControlService {
         if state.removed_nodes.contains(&id) {
             return Ok(());
         }
-        if !state.nodes.contains_key(&id) {
+        if !state.nodes.contains_key(&id) && !state.membership.contains(id) {
             return Err(Status::not_found(
                 ErrorCode::NotFound.tag(format!("there is no node {id}")),
             ));
@@ -126,7 +126,15 @@ impl ControlService {
         let mut state = (*self.0.node.meta.state()).clone();
         let abandon = Command::AbandonReplicas { node: id };
         let mut preparations = policy::fence::for_removal(&state, id);
-        if request.abandon_replicas {
+        if !state.nodes.contains_key(&id) {
+            // An initial voter has no record until it first runs, and only a recorded id can be retired.
+            let address = self.0.node.addresses.all().get(&id).map(ToString::to_string);
+            preparations.push(Command::AddNode {
+                node: id,
+                name: format!("unregistered-{id}"),
+                control_address: address.unwrap_or_default(),
+            });
+        } else if request.abandon_replicas {
             preparations.push(abandon.clone());
         }
         for command in &preparations {

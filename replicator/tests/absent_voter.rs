@@ -13,8 +13,8 @@ async fn removing_the_absent_voter_raises_the_cluster_version() {
     cluster.ready(1).await;
     cluster.ready(2).await;
     let client = cluster.client(1);
-    let stranger = client.remove_node(4).await.unwrap_err();
-    assert_eq!(stranger.error_code(), Some(ErrorCode::NotFound));
+    let unknown = client.remove_node(4).await.unwrap_err();
+    assert_eq!(unknown.error_code(), Some(ErrorCode::NotFound));
 
     let request = RemoveNodeRequest { node: 3, abandon_replicas: true, dry_run: false };
     client.remove_node_with(RemoveNodeRequest { dry_run: true, ..request }).await.unwrap();

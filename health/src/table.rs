@@ -408,9 +408,11 @@ const NODES: &[Cause] = &[
     )
     .codes(&[ErrorCode::NodeDown]),
     Cause::new(
-        "a newly added node gets no replicas",
+        "a new node gets no replicas, or holds the cluster version back",
         "Its replicator has never reached the leader.",
-        "Start the replicator with this cluster's id and peers, and check the network.",
+        "Start the replicator with this cluster's id and peers, and check the network. If it will never run, use \
+         `holdfast node remove ID` with the number from the message. That is Holdfast's node id, not a part of the \
+         node's name.",
     )
     .codes(&[ErrorCode::NodeNotRegistered]),
     Cause::new(
@@ -424,7 +426,8 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a node does not start, or an operation is refused, because of the cluster version",
         "The node's release is too old or too new for the cluster, or an upgrade is not finalized.",
-        "Run the same release on all nodes. `holdfast cluster version` shows what is left to do.",
+        "Run the same release on all nodes. `holdfast cluster version` shows what is left to do, and \
+         `holdfast cluster finalize` names a node that has never started.",
     )
     .codes(&[ErrorCode::VersionMismatch]),
     Cause::new(

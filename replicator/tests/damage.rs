@@ -118,7 +118,8 @@ async fn a_lost_block_costs_only_that_block() {
     let chunk =
         one.for_images().read_snapshot(&request).await.unwrap().message().await.unwrap().unwrap();
     assert_eq!((&chunk.data[..BLOCK], &chunk.lost_offsets[..]), (&block(1)[..], &[4096][..]));
-    assert_eq!(losses(&one, &id).await, [("first".to_owned(), 4096)]);
+    // The volume shares the block, and the periodic check of known losses may have added that already.
+    assert!(losses(&one, &id).await.contains(&("first".to_owned(), 4096)));
 
     // So does a move.
     one.move_replica(client::api::MoveReplicaRequest { volume_id: id.clone(), from: 1, to: 2 })

@@ -335,7 +335,10 @@ pub fn describe(event: &Event) -> String {
         (_, name) => line += &format!("  {name}"),
     }
     if !event.volume_id.is_empty() {
-        line += &format!("  {} epoch {}", event.volume, event.epoch);
+        line += &format!("  {}", event.volume);
+        if event.epoch != 0 {
+            line += &format!(" epoch {}", event.epoch);
+        }
     }
     // The message of a failover step is its time, which is earlier than that of the event.
     if event.kind() == EventKind::Failover

@@ -21,6 +21,7 @@ use std::time::{Duration, Instant};
 /// The default time for the nodes to pull the image and run the checks.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
 const DAEMON_SET: &str = "holdfast-preflight";
 
 #[derive(Clone, Debug, clap::Args)]
@@ -148,6 +149,7 @@ fn selector() -> String {
 fn collect(kubectl: &Kubectl, namespace: &str, timeout: Duration) -> Result<Results> {
     let begun = Instant::now();
     let mut results = Results::new();
+    let mut last_notice = begun;
     loop {
         let late = begun.elapsed() > timeout;
         let daemons = kubectl.namespaced::<DaemonSet>(namespace).find(DAEMON_SET)?;
@@ -155,13 +157,22 @@ fn collect(kubectl: &Kubectl, namespace: &str, timeout: Duration) -> Result<Resu
         let uid = meta::uid(&daemons);
         let mut pods = kubectl.namespaced::<Pod>(namespace).with_labels(&selector()).list()?;
         pods.retain(|pod| pod.owner_references().iter().any(|owner| owner.uid == uid));
+        let mut pending = Vec::new();
         for pod in &pods {
             let node = if node_name(pod).is_empty() { meta::name(pod) } else { node_name(pod) };
-            if !results.contains_key(node)
-                && let Some(checks) = checks_of(kubectl, pod, late)
-            {
-                results.insert(node.to_owned(), checks);
+            if results.contains_key(node) {
+                continue;
             }
+            if let Some(checks) = checks_of(kubectl, pod, late) {
+                results.insert(node.to_owned(), checks);
+            } else {
+                pending.push(node);
+            }
+        }
+        if !pending.is_empty() && last_notice.elapsed() >= NOTICE_INTERVAL {
+            last_notice = Instant::now();
+            let left = timeout.saturating_sub(begun.elapsed()).as_secs();
+            eprintln!("Waiting up to {left} s for the checks to run on {}", pending.join(", "));
         }
         let expected = daemons.status.as_ref().map_or(0, |status| status.desired_number_scheduled);
         if !pods.is_empty() && usize::try_from(expected) == Ok(results.len()) {

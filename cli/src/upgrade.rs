@@ -4,7 +4,7 @@ use crate::confirm::Confirmation;
 use crate::connection::target::Target;
 use crate::output::{Output, Table};
 use anyhow::Result;
-use client::api::{ClusterView, GetClusterResponse, Node};
+use client::api::{ClusterView, GetClusterResponse, Node, NodeState};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
@@ -25,6 +25,7 @@ pub fn summary(cluster: &GetClusterResponse, from_leader: bool) -> String {
     let version = cluster.version;
     let goal = goal(cluster);
     let behind = cluster.nodes.iter().filter(|node| node.newest_version < goal).count();
+    let never_joined = cluster.nodes.iter().find(|node| node.state() == NodeState::Unknown);
     if releases.is_empty() {
         return String::new();
     }
@@ -35,6 +36,8 @@ pub fn summary(cluster: &GetClusterResponse, from_leader: bool) -> String {
         String::new()
     } else if cluster.nodes.iter().any(|node| node.diverged) {
         format!("; version {goal} waits because the metadata of a node differ")
+    } else if let Some(node) = never_joined {
+        format!("; version {goal} waits for node {}, which has never joined", node.name)
     } else if behind == 0 {
         format!("; `holdfast cluster finalize` raises it to {goal}")
     } else {
@@ -102,6 +105,17 @@ pub async fn finalize(target: &Target, confirmation: Confirmation, output: Outpu
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_that_has_never_joined_is_named() {
+        let running = Node { release: "0.3.0".into(), newest_version: 2, ..Node::default() };
+        let absent =
+            Node { name: "n2".into(), state: NodeState::Unknown.into(), ..Node::default() };
+        let cluster =
+            GetClusterResponse { version: 1, nodes: vec![running, absent], ..Default::default() };
+        let line = summary(&cluster, true);
+        assert!(line.ends_with("version 2 waits for node n2, which has never joined"), "{line}");
+    }
 
     #[test]
     fn finalizing_is_advised_only_on_the_word_of_the_leader() {

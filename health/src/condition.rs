@@ -208,6 +208,10 @@ conditions! {
     PodNotStarted, Degraded, "a pod of Holdfast does not start",
         "Its image cannot be pulled, or its node has not joined the cluster.",
         "Fix what the message names. `holdfast preflight` checks the nodes.";
+    NodeNeverJoined, Degraded, "a node has never joined",
+        "It is a member, but its replicator has never reached the leader. A new cluster has no \
+         shared volumes or backups until all its members have joined.",
+        "Start the node at this address. If it will never run, use `holdfast node remove NODE`.";
     NoBlockDevices, Degraded, "a node cannot attach volumes",
         "Its kernel offers none of the drivers through which Holdfast provides block devices.",
         "Load the modules that the message names, now and at boot, and restart the replicator on \

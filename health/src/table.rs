@@ -426,8 +426,7 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a node does not start, or an operation is refused, because of the cluster version",
         "The node's release is too old or too new for the cluster, or an upgrade is not finalized.",
-        "Run the same release on all nodes. `holdfast cluster version` shows what is left to do, and \
-         `holdfast cluster finalize` names a node that has never started.",
+        "Run the same release on all nodes. `holdfast cluster version` shows what is left to do.",
     )
     .codes(&[ErrorCode::VersionMismatch]),
     Cause::new(

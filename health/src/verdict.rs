@@ -340,6 +340,10 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
             };
             (Condition::NodeDown, format!("node {name} is down{paused}"))
         }
+        (NodeState::Unknown, Some(Err(_))) if seen.leader_error.is_none() => (
+            Condition::NodeNeverJoined,
+            format!("node {name} at {} has never joined", node.control_address),
+        ),
         _ if node.diverged => (
             Condition::MetadataDiverged,
             format!("the metadata of node {name} differ from the leader's"),

@@ -1,7 +1,7 @@
 //! One of the initial voters of a new cluster never starts.
 
 use crate::common::{Cluster, until};
-use client::api::RemoveNodeRequest;
+use client::api::{NodeState, RaftRole, RemoveNodeRequest};
 use metadata::Versions;
 use types::ErrorCode;
 
@@ -19,7 +19,9 @@ async fn removing_the_absent_voter_raises_the_cluster_version() {
     let request = RemoveNodeRequest { node: 3, abandon_replicas: true, dry_run: false };
     client.remove_node_with(RemoveNodeRequest { dry_run: true, ..request }).await.unwrap();
     let before = client.get_cluster().await.unwrap();
-    assert_eq!(before.nodes.len(), 2);
+    let absent = &before.nodes[2];
+    assert_eq!(absent.name, "unregistered-3");
+    assert_eq!((absent.state(), absent.raft_role()), (NodeState::Unknown, RaftRole::Voter));
     assert_eq!(before.version, 1);
 
     client.remove_node_with(request).await.unwrap();
@@ -29,4 +31,5 @@ async fn removing_the_absent_voter_raises_the_cluster_version() {
     })
     .await;
     assert_eq!(after.removed_nodes, [3]);
+    assert_eq!(after.nodes.len(), 2);
 }

@@ -195,6 +195,14 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         (|s| break_path(s, 1, 2), Degraded, "path from n1 to n2"),
         // Anything that could not be checked lowers the health, too.
         (|s| silence(s, 3), Degraded, "n3 does not respond"),
+        (
+            |s| {
+                silence(s, 3);
+                s.cluster.nodes[2].set_state(client::api::NodeState::Unknown);
+            },
+            Degraded,
+            "has never joined",
+        ),
         (|s| drop(s.reports.remove(&3)), Degraded, "n3 was not queried"),
         (|s| s.cluster.volumes[0].state = 99, Degraded, "state is unknown"),
         (|s| s.cluster.volumes[0].replicas[0].status = 99, Degraded, "state is unknown"),

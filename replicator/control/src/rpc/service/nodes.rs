@@ -11,7 +11,7 @@ use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State}
 use policy::authorization::{is_member, nodes_are_administrators};
 use runtime::timeout;
 use tonic::Status;
-use types::{Epoch, ErrorCode, NodeId};
+use types::{EngineInstance, Epoch, ErrorCode, NodeId};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -51,6 +51,13 @@ impl ControlService {
         let raft = node.meta.raft_status();
         let lineage = crate::recovery::lineage(&self.0.recovery).await;
         let mut nodes = state.nodes.clone();
+        if request.view() != api::ClusterView::Members {
+            for voter in &state.membership.voters {
+                if !nodes.contains_key(voter) {
+                    nodes.insert(*voter, self.unregistered(*voter));
+                }
+            }
+        }
         if raft.suspended.is_some() {
             // The state may be empty, and `status` must find a node that can say why.
             nodes.insert(
@@ -74,6 +81,23 @@ impl ControlService {
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
             ..listing
         })
+    }
+
+    /// Stands for an initial voter that has never run. It has no record, but counts for the quorum and
+    /// holds the cluster version back.
+    fn unregistered(&self, id: NodeId) -> metadata::Node {
+        let address = self.0.node.addresses.all().get(&id).map(ToString::to_string);
+        let info = metadata::NodeInfo {
+            node: id,
+            name: format!("unregistered-{id}"),
+            control_address: address.unwrap_or_default(),
+            data_address: String::new(),
+            pools: Vec::new(),
+            zone: None,
+            process: EngineInstance::default(),
+            build: metadata::Build::default(),
+        };
+        metadata::Node::new(info, NodeStatus::Unknown)
     }
 
     /// Records the node first, so that the others can reach it, then adds it as a learner. The
@@ -127,13 +151,9 @@ impl ControlService {
         let abandon = Command::AbandonReplicas { node: id };
         let mut preparations = policy::fence::for_removal(&state, id);
         if !state.nodes.contains_key(&id) {
-            // An initial voter has no record until it first runs, and only a recorded id can be retired.
-            let address = self.0.node.addresses.all().get(&id).map(ToString::to_string);
-            preparations.push(Command::AddNode {
-                node: id,
-                name: format!("unregistered-{id}"),
-                control_address: address.unwrap_or_default(),
-            });
+            // Only a recorded id can be retired.
+            let metadata::Node { name, control_address, .. } = self.unregistered(id);
+            preparations.push(Command::AddNode { node: id, name, control_address });
         } else if request.abandon_replicas {
             preparations.push(abandon.clone());
         }

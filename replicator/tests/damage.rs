@@ -119,7 +119,10 @@ async fn a_lost_block_costs_only_that_block() {
         one.for_images().read_snapshot(&request).await.unwrap().message().await.unwrap().unwrap();
     assert_eq!((&chunk.data[..BLOCK], &chunk.lost_offsets[..]), (&block(1)[..], &[4096][..]));
     // The volume shares the block, and the periodic check of known losses may have added that already.
-    assert!(losses(&one, &id).await.contains(&("first".to_owned(), 4096)));
+    let only_snapshot = [("first".to_owned(), 4096)];
+    let both = [(String::new(), 4096), ("first".to_owned(), 4096)];
+    let recorded = losses(&one, &id).await;
+    assert!(recorded == only_snapshot || recorded == both, "{recorded:?}");
 
     // So does a move.
     one.move_replica(client::api::MoveReplicaRequest { volume_id: id.clone(), from: 1, to: 2 })
@@ -132,7 +135,6 @@ async fn a_lost_block_costs_only_that_block() {
     .await;
     assert_eq!(disk.read(0, BLOCK).await.unwrap(), block(1));
     assert!(disk.read(4096, BLOCK).await.is_err());
-    let both = [(String::new(), 4096), ("first".to_owned(), 4096)];
     until("both losses are recorded", async || (losses(&one, &id).await == both).then_some(()))
         .await;
 

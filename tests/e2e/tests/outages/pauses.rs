@@ -55,8 +55,12 @@ async fn an_outage_of_the_switch_or_of_all_disks_is_a_pause() {
 #[ignore = "only in `make prove`"]
 async fn short_outages_drop_no_replica() {
     let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
-    let outages: Vec<_> = switch.chain([(DisksStall, 6), (DisksStall, 7)]).collect();
-    nothing_changes(true, &outages).await;
+    // A short outage can start an engine's probation, during which the next one may drop a replica
+    // (docs/limits.md). So each gets its own cluster.
+    for outage in switch {
+        nothing_changes(true, &[outage]).await;
+    }
+    nothing_changes(true, &[(DisksStall, 6), (DisksStall, 7)]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

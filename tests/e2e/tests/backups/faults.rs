@@ -6,6 +6,8 @@ use core::time::Duration;
 use std::collections::BTreeMap;
 
 const SIZE_MIB: u64 = 24;
+/// Detached threads of `rustic_core` can panic here after it has returned an error. Nobody waits for their results.
+const PANIC_AFTER_AN_ERROR: &str = "rustic_core-0.13.0/src/blob/tree.rs:676:";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -45,6 +47,7 @@ impl Rounds {
             )
         };
         let before = locks();
+        site.sh(": >spawned.log");
         let mut child = site.spawn(command);
         while locks().iter().all(|lock| before.contains(lock))
             && child.try_wait().unwrap().is_none()
@@ -68,6 +71,11 @@ impl Rounds {
             Fault::Unmount => drop(site.sh("mount --bind share target")),
             Fault::Full => drop(site.sh("rm -f share/filler; mount -o remount,size=256M share")),
             Fault::Kill | Fault::KillServer => {}
+        }
+        let printed = site.sh("cat spawned.log");
+        for line in printed.lines().filter(|line| line.contains("panicked")) {
+            let harmless = line.contains(PANIC_AFTER_AN_ERROR) && status.code() == Some(1);
+            assert!(harmless, "{command} under {fault:?} ended with {status}: {printed}");
         }
         !status.success()
     }
@@ -127,7 +135,7 @@ impl Rounds {
         }
         println!("{}: [finished, interrupted]: {outcomes:?}", self.site.target);
         self.listed.iter().for_each(|(id, checksum)| assert_eq!(self.site.restored(id), *checksum));
-        self.site.sh("! grep panicked spawned.log && holdfast backup create db && restic check && holdfast backup delete db --yes");
+        self.site.sh("holdfast backup create db && restic check && holdfast backup delete db --yes");
         // MinIO has one such file for each object, and keeps others of its own after a kill.
         let objects = if self.site.target == S3 { "-name xl.meta" } else { "-type f" };
         // A partly written lock is deleted after five minutes.

@@ -101,6 +101,9 @@ async fn volume_lifecycle() {
     one.detach_volume(id).await.unwrap();
     one.detach_volume(id).await.unwrap();
     assert!(!PathBuf::from(&attached.nbd_socket).exists());
+    for event in one.last_events(100, id).await.unwrap() {
+        assert_ne!(event.reason, types::ErrorCode::UsersLeftBehind.name());
+    }
     let moved = client.attach_volume(id, "nbd").await.unwrap();
     assert_eq!(moved.epoch, 2);
 

@@ -1,6 +1,7 @@
 //! A node without a pool votes and attaches volumes, and a node can give up its pool.
 
 use crate::common::{Cluster, failure_of, nbd, until, volume_of};
+use client::api::{CreateVolumeRequest, PoolMode};
 
 const SIZE: u64 = 16 << 20;
 
@@ -57,4 +58,24 @@ async fn pool_that_is_taken_out_of_the_configuration_is_drained_and_released() {
     .await;
     assert!(!seen.volumes[0].degraded);
     assert_eq!(device.read(0, 4096).await.unwrap(), [7; 4096]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn pool_that_is_taken_out_together_with_its_disk_counts_as_draining() {
+    let mut cluster = Cluster::start().await;
+    let client = cluster.client(2);
+    let request =
+        CreateVolumeRequest { repl: 1, placement: "local".into(), ..volume_of("v", SIZE) };
+    client.create_volume(request).await.unwrap();
+
+    let daemon = cluster.node(1);
+    daemon.stop().unwrap();
+    std::fs::remove_file(&daemon.pool).unwrap();
+    daemon.pool = "none".into();
+    daemon.start().unwrap();
+    until("the pool is draining", async || {
+        let nodes = client.get_cluster().await.ok()?.nodes;
+        (nodes[0].pools[0].mode() == PoolMode::Draining).then_some(())
+    })
+    .await;
 }

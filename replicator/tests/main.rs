@@ -13,6 +13,7 @@ mod data_path;
 mod group_snapshots;
 mod io_timeout;
 mod joining;
+mod last_replica_reboots;
 mod metadata_kill;
 mod migration;
 mod mover;

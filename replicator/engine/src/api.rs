@@ -72,7 +72,7 @@ pub struct LinkId(pub u64);
 pub enum IsrChange {
     /// Remove these replicas (R4).
     Shrink(Vec<ReplicaId>),
-    /// Add this replica (R5).
+    /// Add this replica (R5), or record the new boot id of a member that lost nothing in a reboot (R10).
     Grow(InSync),
 }
 

@@ -317,6 +317,9 @@ pub enum Command {
     /// Adds a replica to the ISR, unless the ISR already has the desired size. The replica must be
     /// in sync (R5) and have all ready snapshots of the volume; it is recorded as a replica of each
     /// of them.
+    ///
+    /// From cluster version 3, it also records the new boot id of a member that the engine has kept
+    /// through a reboot (R10). The ISR and its version then stay as they are.
     GrowIsr {
         volume: VolumeId,
         /// The attachment's epoch.

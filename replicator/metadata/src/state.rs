@@ -558,7 +558,7 @@ impl State {
     }
 
     /// Whether an in-sync replica certainly has all acknowledged but unflushed writes. That holds
-    /// if its host has not rebooted since it joined the ISR (R9), or if there are no such writes.
+    /// if its host has not rebooted since an engine found it in sync (R9), or if there are no such writes.
     #[must_use]
     pub fn retains_writes(&self, volume: &Volume, replica: &Replica) -> bool {
         volume.clean || self.pool(replica.location()).is_some_and(|pool| pool.boot == replica.boot)

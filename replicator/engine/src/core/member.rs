@@ -89,6 +89,9 @@ pub struct Member {
     pub stale: bool,
     /// While it is stale: a reboot is the only reason, so it still has all flushed writes.
     pub(super) only_rebooted: bool,
+    /// It stayed in the ISR through a reboot, and Raft still has its earlier boot id. Until that is
+    /// corrected, Raft releases no other member in its favour.
+    pub boot_unrecorded: bool,
     /// Since when its disk has made no progress, if its last reply to a ping reported a stall.
     pub stalled_since: Option<Instant>,
     /// Since when every ping has taken longer than the lease that its reply grants.
@@ -134,6 +137,7 @@ impl Member {
             failures: 0,
             stale: false,
             only_rebooted: false,
+            boot_unrecorded: false,
             stalled_since: None,
             late_since: None,
             silent: false,

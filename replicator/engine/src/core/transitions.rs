@@ -17,7 +17,7 @@ use super::state::{Core, Proposal};
 use super::unverified::Unverified;
 use crate::api::{IsrChange, MemberSpec, Output};
 use std::collections::BTreeSet;
-use types::{IsrVersion, ReplicaId};
+use types::{InSync, IsrVersion, ReplicaId};
 
 impl Core {
     /// All members, in the order of their indices.
@@ -178,7 +178,17 @@ impl Core {
             return false;
         }
         self.members[index].stale = false;
+        self.members[index].boot_unrecorded = true;
         true
+    }
+
+    /// Raft has handled this boot id. That settles nothing for a member that has rebooted again since.
+    pub fn boot_recorded(&mut self, recorded: InSync) {
+        for member in &mut self.members {
+            if member.as_in_sync() == recorded {
+                member.boot_unrecorded = false;
+            }
+        }
     }
 
     pub(super) fn joined(&mut self, index: usize) {
@@ -200,6 +210,7 @@ impl Core {
         let member = &mut self.members[index];
         member.state = if member.broken { MemberState::Failed } else { MemberState::OutOfSync };
         member.stale = false;
+        member.boot_unrecorded = false;
         member.deferred = Deferred::default();
         // The resync that it now needs also corrects an older image.
         member.recent = RecentChanges::default();

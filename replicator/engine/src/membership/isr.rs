@@ -81,6 +81,11 @@ impl Proposer {
             // from being committed later.
             return Some(IsrChange::Shrink(Vec::new()));
         }
+        if core.is_active()
+            && let Some(kept) = core.members().iter().find(|m| m.boot_unrecorded && m.is_source())
+        {
+            return Some(IsrChange::Grow(kept.as_in_sync()));
+        }
         let ready = |m: &&Member| m.state == MemberState::Joining(Join::Ready) && m.is_up();
         let joining = core.members().iter().find(ready)?.as_in_sync();
         (core.is_active() && core.unmarked().is_empty()).then_some(IsrChange::Grow(joining))
@@ -172,6 +177,12 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
         }
         IsrAnswer::View(view) => {
             let change = proposal.change.clone();
+            // Recording a boot id keeps the version, so a newer one means that it may have been refused.
+            if let IsrChange::Grow(member) = change
+                && view.version == core.isr_version()
+            {
+                core.boot_recorded(member);
+            }
             if own.suspicion.quorum_answered(core.now(), &core.config().timeouts) {
                 for index in core.which(|m| m.silent).iter() {
                     links::reconnect_now(core, index);

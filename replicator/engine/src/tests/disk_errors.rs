@@ -48,3 +48,27 @@ fn the_only_member_may_reboot_while_a_target_waits_to_join() {
     world.run(ms(7000));
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0, 1]));
 }
+
+#[test]
+fn raft_learns_each_boot_id_of_the_member_that_stays() {
+    let mut world = World::new(1, 1, &[0]);
+    let slot = world.attach(2, &[]);
+    world.run(ms(7000));
+    let mut expected = Vec::new();
+    for version_changes in [false, true] {
+        world.raft.mode = RaftMode::Lost;
+        world.kill(0, true);
+        world.revive(0);
+        let write = world.write(slot, 5, 1, true);
+        world.run(ms(7000));
+        assert_eq!(world.result(write), Some(Ok(())), "I/O does not wait for Raft");
+
+        if version_changes {
+            world.raft.version.0 += 1;
+        }
+        world.raft.mode = RaftMode::Normal;
+        world.run(ms(2000));
+        expected.push(world.slots[slot].engine.core().member(0).as_in_sync());
+        assert_eq!(world.raft.recorded_boots, expected);
+    }
+}

@@ -104,6 +104,8 @@ pub(super) struct Raft {
     pub(super) mode: RaftMode,
     /// How often engines proposed a change of the ISR.
     pub(super) proposals: u64,
+    /// The new boot ids of members that stayed in the ISR.
+    pub(super) recorded_boots: Vec<types::InSync>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -205,6 +207,7 @@ impl World {
                 sealed: BTreeMap::new(),
                 mode: RaftMode::Normal,
                 proposals: 0,
+                recorded_boots: Vec::new(),
             },
             slots: Vec::new(),
             history: History::default(),
@@ -627,15 +630,19 @@ impl World {
                 IsrChange::Shrink(remove) => {
                     remove.iter().for_each(|r| assert!(self.raft.isr.remove(&index_of(*r))));
                     assert!(!self.raft.isr.is_empty(), "the ISR is never empty (R4)");
+                    self.raft.version.0 += 1;
+                }
+                IsrChange::Grow(kept) if self.raft.isr.contains(&index_of(kept.replica)) => {
+                    self.raft.recorded_boots.push(*kept);
                 }
                 IsrChange::Grow(add) => {
                     let add = index_of(add.replica);
                     assert!(self.raft.isr.insert(add));
                     self.raft.sealed.insert(add, self.raft.epoch);
                     self.check_committed(add);
+                    self.raft.version.0 += 1;
                 }
             }
-            self.raft.version.0 += 1;
         }
         let answer = match mode {
             RaftMode::Silent => return,

@@ -366,7 +366,13 @@ impl Change {
             return Err(isr_changed(found));
         }
         if found.isr.contains(&add) {
-            return Err(not_eligible(found, add, "it is already in the ISR"));
+            let has_rebooted = found.replicas.get(&add).is_some_and(|r| r.boot != joining.boot);
+            if !has_rebooted || state.version < ClusterVersion::INTEGRITY {
+                return Err(not_eligible(found, add, "it is already in the ISR"));
+            }
+            let unchanged = isr_of(found);
+            self.joins(state, volume, joining)?;
+            return Ok(unchanged);
         }
         let Some(entry) = found.replicas.get(&add) else {
             return Err(Refused::NoReplica { replica: add });

@@ -271,6 +271,32 @@ impl<'s> View<'s> {
         self.replicas().filter(|r| self.stays(r)).count()
     }
 
+    /// Whether the replica stays, and certainly has all acknowledged writes. Its host may have rebooted.
+    fn is_secure(self, replica: &Replica) -> bool {
+        self.stays(replica) && self.state.retains_writes(self.volume, replica)
+    }
+
+    /// Whether an engine could start now, because the volume is detached or its fence is sealed.
+    fn is_unused(self) -> bool {
+        matches!(
+            self.volume.attachment,
+            Attachment::Detached | Attachment::Fenced { sealed: Some(_), .. }
+        )
+    }
+
+    /// Whether an unused volume has a surplus ISR member that can be released only after an attach.
+    /// An attach ends a fence, and finds out which members have lost writes in a reboot (R20).
+    fn release_needs_attach(self) -> bool {
+        let repl = self.volume.repl as usize;
+        let has_surplus = self.volume.isr.len() > repl && self.staying() >= repl;
+        if !has_surplus || !self.is_unused() {
+            return false;
+        }
+        let is_fenced = self.volume.attachment != Attachment::Detached;
+        let secure = self.replicas().filter(|r| self.is_secure(r)).count();
+        is_fenced || secure < repl
+    }
+
     /// Whether a replica is outside the ISR but could be resynced now, or as soon as it has been
     /// created.
     fn has_target(self) -> bool {
@@ -297,7 +323,13 @@ impl<'s> View<'s> {
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            return self.remove_surplus(staying, targets).or_else(|| self.relocate(targets));
+            if let Some(action) = self.remove_surplus(staying, targets) {
+                return Some(action);
+            }
+            if self.release_needs_attach() {
+                return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
+            }
+            return self.relocate(targets);
         }
         // A rebuild needs an engine and a reachable source.
         targets.sources(self.volume).next()?;
@@ -388,7 +420,7 @@ impl<'s> View<'s> {
     }
 
     /// Starts an offline rebuild on `node`, or fences the volume for one, if there is something to
-    /// rebuild.
+    /// rebuild or to release.
     fn rebuild_offline(
         self,
         node: NodeId,
@@ -412,9 +444,12 @@ impl<'s> View<'s> {
                 Action::Fence { volume, node: attached, epoch }
             }
         };
-        let needed = self.volume.reverting_to().is_none()
-            && !self.volume.unconfirmed
-            && (self.has_target() || self.missing(gone, targets).is_some());
+        if self.volume.reverting_to().is_some() || self.volume.unconfirmed {
+            return None;
+        }
+        let needed = self.has_target()
+            || self.release_needs_attach()
+            || self.missing(gone, targets).is_some();
         needed.then_some(action)
     }
 
@@ -454,12 +489,9 @@ impl<'s> View<'s> {
             let suitability = stays.then(|| self.suitability(r.location()));
             (stays, suitability, local, !shares_zone(r), space(r), r.replica)
         };
-        // The remaining replicas must have all acknowledged writes, and a host may just have
-        // rebooted.
-        let secure = |r: &&Replica| self.stays(r) && self.state.retains_writes(self.volume, r);
         let enough = |r: &&Replica| {
-            let others = self.replicas().filter(secure).filter(|other| other.replica != r.replica);
-            others.count() >= self.volume.repl as usize
+            let others = self.replicas().filter(|other| other.replica != r.replica);
+            others.filter(|other| self.is_secure(other)).count() >= self.volume.repl as usize
         };
         let all = self.replicas().filter(dispensable).filter(enough);
         let released = all.min_by_key(order)?;
@@ -472,7 +504,7 @@ impl<'s> View<'s> {
     /// Moves one replica at a time out of a draining pool, into the allowed topology, or to a pool of
     /// the preferred class.
     fn relocate(self, targets: &Targets<'_>) -> Option<Action> {
-        if self.attached_node().is_none() && self.volume.attachment != Attachment::Detached {
+        if self.attached_node().is_none() && !self.is_unused() {
             return None;
         }
         let wrong =

@@ -588,3 +588,63 @@ fn a_volume_is_well_placed_unless_its_class_exists_and_a_replica_lacks_it() {
         assert_eq!(is_well_placed(state, &state.volumes[&VOLUME], &classes), expected, "{class:?}");
     }
 }
+
+/// A volume on nodes 1 and 2 that was fenced on node 4, and that no pod has asked for since.
+fn fenced() -> Cluster {
+    let mut cluster = Cluster::new();
+    cluster.done(Command::RegisterNode(info(4)));
+    cluster.volume(&[1, 2]);
+    let expected_epoch = cluster.attach(4);
+    cluster.mark_down(4);
+    cluster.done(Command::Fence { volume: VOLUME, expected_epoch });
+    cluster
+}
+
+impl Cluster {
+    fn seal_fence(&mut self) {
+        let epoch = self.state.volumes[&VOLUME].epoch;
+        self.done(Command::FenceSealed { volume: VOLUME, epoch, replica: replica(1) });
+    }
+}
+
+#[test]
+fn replica_of_a_fenced_volume_is_moved() {
+    let mut cluster = fenced();
+    cluster.restrict(&[1, 3]);
+    assert_eq!(cluster.next(&[]), "nothing", "no replica is sealed yet");
+    cluster.seal_fence();
+    assert_eq!(cluster.next(&[]), "move from 2 to 3");
+    assert_eq!(cluster.next(&[]), "rebuild on 1");
+}
+
+#[test]
+fn fenced_volume_is_attached_only_if_a_replica_is_to_be_released() {
+    let mut cluster = fenced();
+    cluster.seal_fence();
+    assert_eq!(cluster.next(&[]), "nothing");
+    cluster.modify(Some(1), None);
+    assert_eq!(cluster.next(&[]), "rebuild on 1");
+    cluster.attach(1);
+    assert_eq!(cluster.next(&[]), "release from 2");
+}
+
+#[test]
+fn move_of_an_unused_volume_ends_although_a_replica_rebooted_after_an_unclean_detach() {
+    let mut cluster = attached(2);
+    cluster.restrict(&[1, 3]);
+    assert_eq!(cluster.next(&[]), "move from 2 to 3");
+    cluster.ready(3);
+    cluster.grow(3);
+    let epoch = cluster.state.volumes[&VOLUME].epoch;
+    let instance = crate::testing::ENGINE;
+    cluster.done(Command::Detach { volume: VOLUME, epoch, instance, clean: false });
+    assert!(matches!(cluster.plan(&[])[..], [Action::Release { .. }]), "it needs no engine");
+
+    let boot = BootId::from_bytes([9; 16]);
+    cluster.done(Command::RegisterNode(info_with(1, |pool| pool.boot = boot)));
+    assert_eq!(cluster.next(&[]), "rebuild on 1", "only an engine can tell what it has lost");
+    cluster.attach(1);
+    cluster.detach();
+    assert_eq!(cluster.next(&[]), "release from 2");
+    assert_eq!(cluster.next(&[]), "nothing");
+}

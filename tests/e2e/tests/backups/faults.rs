@@ -135,7 +135,8 @@ impl Rounds {
         }
         println!("{}: [finished, interrupted]: {outcomes:?}", self.site.target);
         self.listed.iter().for_each(|(id, checksum)| assert_eq!(self.site.restored(id), *checksum));
-        self.site.sh("holdfast backup create db && restic check && holdfast backup delete db --yes");
+        self.site
+            .sh("holdfast backup create db && restic check && holdfast backup delete db --yes");
         // MinIO has one such file for each object, and keeps others of its own after a kill.
         let objects = if self.site.target == S3 { "-name xl.meta" } else { "-type f" };
         // A partly written lock is deleted after five minutes.

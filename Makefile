@@ -92,8 +92,8 @@ bench:
 # The files of a release for amd64 and arm64, in target/dist (docs/install.md). Needs Debian on x86-64.
 ARM = aarch64-unknown-linux-gnu
 release: PROFILE = release
-# The programs are shipped without debug information, which takes time and memory to generate.
-release: export CARGO_PROFILE_RELEASE_DEBUG = false
+# The programs are shipped without debug information, which takes time and memory to generate. `make bench` measures that same build.
+release bench: export CARGO_PROFILE_RELEASE_DEBUG = false
 release:
 	./scripts/prerequisites release
 	rustup target add $(ARM)

@@ -4,7 +4,7 @@
 use super::*;
 use crate::capacity;
 use crate::leader::HeartbeatTable;
-use crate::testing::{Cluster, ENGINE, info, location, pool};
+use crate::testing::{Cluster, ENGINE, VOLUME, info, location, pool};
 use kit::Rng;
 use metadata::placement::Request;
 use metadata::{Command, Constraints, NewReplica, NodeInfo, PoolClass, PoolInfo};
@@ -350,4 +350,18 @@ fn leader_visits_only_volumes_in_trouble_and_reaches_all_of_them() {
             .len(),
         600
     );
+}
+
+#[test]
+fn rebuild_holds_up_other_moves_only_while_it_can_advance() {
+    let is_busy = |cluster: &Cluster| is_moving(&cluster.state, &cluster.state.volumes[&VOLUME]);
+    // The nodes of the engine, of the source and of the target.
+    for node in [1, 2, 3] {
+        let mut cluster = Cluster::attached(&[2, 3]);
+        assert!(!is_busy(&cluster));
+        cluster.shrink(3);
+        assert!(is_busy(&cluster));
+        cluster.done(Command::NodeDown { node: NodeId(node) });
+        assert!(!is_busy(&cluster), "node {node} is down");
+    }
 }

@@ -269,3 +269,22 @@ fn last_eighth_of_the_snapshot_slots_is_kept_for_backups() {
         assert_eq!(short.map(|at| at.pool), expected);
     }
 }
+
+#[test]
+fn temporary_replica_of_a_clone_avoids_a_pool_at_its_overcommit_limit() {
+    let mut case = Case::new();
+    for node in [2, 3] {
+        let expanded = crate::testing::info_with(node, |pool| pool.bytes = 20 * GIB);
+        case.cluster.done(Command::RegisterNode(expanded));
+    }
+    case.report(2, 5 * GIB, &[(2, 4 * GIB)]);
+    case.report(3, 20 * GIB, &[]);
+    // Node 1 has more free space than node 2, but may provision only 99 GiB more.
+    for (size, expected) in [(99 * GIB, [3, 1]), (100 * GIB, [3, 2])] {
+        let preferred = vec![NodeId(3)];
+        let request = Request { size, repl: 1, pinned: true, preferred, ..Request::default() };
+        let source = &case.cluster.state.snapshots[&snapshot(1)];
+        let chosen = case.targets().place_clone(request, source, None).unwrap();
+        assert_eq!(Vec::from_iter(chosen.iter().map(|at| at.node.0)), expected);
+    }
+}

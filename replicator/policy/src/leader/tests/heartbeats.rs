@@ -120,3 +120,25 @@ fn volume_is_pending_only_while_it_lacks_a_replica() {
     cluster.grow(2);
     assert!(table.pending(&cluster.state, at(100)).is_empty());
 }
+
+#[test]
+fn restarted_node_must_show_its_digest_again_before_an_upgrade_is_finalized() {
+    let mut state = Cluster::new().state;
+    state.version = metadata::ClusterVersion::BACKUPS;
+    let digest = crate::upgrade::Digest::of(&state);
+    let mut table = HeartbeatTable::new(at(0)).finalizing_after(Some(Duration::ZERO));
+    for node in [2, 3] {
+        table.record_heartbeat(info(node), usage(node), at(0));
+        table.upgrade.compare(NodeId(node), digest, digest);
+    }
+    let is_due =
+        |table: &mut HeartbeatTable| table.upgrade.due(&state, LEADER, || false, at(600)).is_some();
+
+    table.record_heartbeat(info(2), usage(2), at(300));
+    assert!(is_due(&mut table));
+    let restarted = NodeInfo { process: crate::testing::ENGINE, ..info(2) };
+    table.record_heartbeat(restarted, usage(2), at(600));
+    assert!(!is_due(&mut table));
+    table.upgrade.compare(NodeId(2), digest, digest);
+    assert!(is_due(&mut table));
+}

@@ -25,3 +25,14 @@ fn backoff_and_probation_double_with_each_disk_error() {
         assert_eq!((0..60).find(is_trusted), Some(probation_seconds));
     }
 }
+
+#[test]
+fn only_the_in_sync_replicas_of_a_clone_need_its_snapshot_in_their_pool() {
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.shrink(2);
+    let mut clone = cluster.state.volumes[&VOLUME].clone();
+    clone.source = Some(metadata::Source::Snapshot(snapshot(1)));
+    let task_on = |node| create(&cluster.state, &clone, &clone.replicas[&replica(node)]);
+    assert!(matches!(task_on(1), Task::Fail { .. }));
+    assert!(matches!(task_on(2), Task::Create { source: None, .. }));
+}

@@ -49,3 +49,15 @@ fn catalog_describes_an_orphan_snapshot_as_long_as_the_pool_has_it() {
     node.replicas.get_mut(&pool(1)).unwrap()[0].snapshots = vec![snapshot(1)];
     assert_eq!(rewritten_entry(&node, &cluster.state).snapshots.len(), 1);
 }
+
+#[test]
+fn amendment_describes_a_volume_only_in_the_pools_of_its_replicas() {
+    let mut cluster = Cluster::attached(&[1]);
+    let before = cluster.state.clone();
+    cluster.detach();
+    for (node, entries) in [(1, 1), (2, 0)] {
+        let stored = &survivor(&before, node).catalogs[&pool(node)];
+        let amendment = crate::catalog::amend(&cluster.state, location(node), stored).unwrap();
+        assert_eq!(amendment.entries.len(), entries, "node {node}");
+    }
+}

@@ -8,6 +8,18 @@ fn replica_of(survivor: &mut Inventory) -> &mut ReplicaInfo {
     survivor.replicas.values_mut().flatten().next().unwrap()
 }
 
+/// The volume after a recovery of all nodes, whose records show the replica on node 1 as `recorded`.
+fn recover_with_first_replica(
+    mut state: State,
+    recorded: metadata::ReplicaState,
+) -> metadata::Volume {
+    let mut record = state.volumes[&VOLUME].clone();
+    record.replicas.get_mut(&replica(1)).unwrap().state = recorded;
+    state.volumes.insert(VOLUME, record);
+    let recovered = plan(&with_logs(&state, &state), &on(1)).unwrap().state;
+    recovered.volumes[&VOLUME].clone()
+}
+
 #[test]
 fn absent_node_gets_another_id_and_name_only_if_a_survivor_has_taken_them() {
     let mut reinstalled = survivor(&Cluster::new().state, 2);
@@ -147,4 +159,26 @@ fn recovery_cancels_a_move_to_another_node() {
     let is_leaving = |state: &State| state.volumes[&VOLUME].replicas[&replica(1)].leaving;
     assert!(is_leaving(&cluster.state));
     assert!(!is_leaving(&plan(&[survivor(&cluster.state, 1)], &on(1)).unwrap().state));
+}
+
+#[test]
+fn deleted_volume_does_not_continue_from_a_replica_that_is_being_deleted() {
+    let mut cluster = Cluster::attached(&[1, 2]);
+    cluster.snapshot(1, false);
+    cluster.shrink(1);
+    cluster.detach();
+    cluster.done(Command::DeleteVolume { volume: VOLUME, only_if_incomplete: false });
+    let record = recover_with_first_replica(cluster.state, metadata::ReplicaState::Deleting);
+    assert!(record.isr.iter().eq([&replica(2)]));
+}
+
+#[test]
+fn stale_replica_that_is_found_ends_its_creation_but_not_its_deletion() {
+    use metadata::ReplicaState::{Creating, Deleting, Ready};
+    for (recorded, expected) in [(Creating, Ready), (Deleting, Deleting)] {
+        let mut cluster = Cluster::attached(&[1, 2]);
+        cluster.shrink(1);
+        let record = recover_with_first_replica(cluster.state, recorded);
+        assert_eq!(record.replicas[&replica(1)].state, expected);
+    }
 }

@@ -122,6 +122,12 @@ async fn rebuild_is_held_back_until_there_is_space() {
     let learner =
         async || Ok(lab.client(1)?.get_cluster().await?.nodes[1].raft_role() == RaftRole::Learner);
     eventually("the quorum does not need node 2", learner).await.unwrap();
+    // After the cut, the leader knows only the free space of the last heartbeat.
+    let reported = async || {
+        let nodes = lab.client(1)?.get_cluster().await?.nodes;
+        Ok(nodes[1].pool_free_bytes <= POOL - (DATA + 70) * MIB)
+    };
+    eventually("the leader knows of the neighbour's data", reported).await.unwrap();
     lab.cut(2).unwrap();
     db.write(DATA..200);
     says(&lab, "why volume/db", &["held back", "n2: needs"]).await;

@@ -541,19 +541,41 @@ fn clean_older_image_is_not_preferred_to_a_rebooted_member() {
     assert_eq!(world.result(read), Some(Ok(())), "the history checker verifies the data");
 }
 
+impl World {
+    fn run_until_source_is_pinged(&mut self, slot: usize) {
+        while !self.slots[slot].engine.attach().has_pinged_source() {
+            let engine = &self.slots[slot].engine;
+            assert!(!engine.is_active(), "activated without a ping");
+            let timer = engine.next_timer().unwrap();
+            self.run(timer.since(self.now).min(Duration::from_micros(50)));
+        }
+    }
+}
+
 /// Resetting the silence timers after a stall must not count as a reply from the source.
 #[test]
 fn stall_during_attach_does_not_prove_that_the_source_is_alive() {
     let mut world = with_unflushed_write();
     world.silence(1, ms(5000));
     let next = world.attach(5, &[]);
-    let asked = |world: &World| world.slots[next].engine.attach().has_pinged_source();
-    while !asked(&world) {
-        let timer = world.slots[next].engine.next_timer().unwrap();
-        world.run(timer.since(world.now).min(Duration::from_micros(50)));
-    }
+    world.run_until_source_is_pinged(next);
     world.reboot_unnoticed(0);
     world.now = world.now.after(ms(1100));
+    world.run(ms(12_000));
+    assert_recovered_from_second(&world, next);
+}
+
+/// Only the ISR that the attach was granted says who must be sealed again when it starts over (R4).
+#[test]
+fn member_update_does_not_change_the_isr_of_an_attach() {
+    let mut world = with_unflushed_write();
+    world.silence(1, ms(5000));
+    let next = world.attach(5, &[]);
+    let mut members: Vec<_> = (0..2).map(|index| world.member(index, 5, &[])).collect();
+    members[1].in_isr = false;
+    world.step(next, Input::Members(members));
+    world.run_until_source_is_pinged(next);
+    world.reboot_unnoticed(0);
     world.run(ms(12_000));
     assert_recovered_from_second(&world, next);
 }

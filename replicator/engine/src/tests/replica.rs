@@ -90,6 +90,8 @@ pub(super) struct Replica {
     pub(super) write_errors: bool,
     /// How many of the next data replies are corrupted in transit.
     pub(super) garbled: u32,
+    /// Whether each page of write-intent records names itself as the next one.
+    pub(super) repeats_pages: bool,
     /// Whether the pool has reached its limit of snapshots.
     pub(super) snapshots_full: bool,
     /// Oldest first.
@@ -104,6 +106,8 @@ pub(super) struct Replica {
     pub(super) is_old: bool,
     /// Bytes that hash requests have covered.
     pub(super) bytes_hashed: u64,
+    /// The number of pages that named themselves as the next one.
+    pub(super) pages_repeated: u64,
     /// Bytes read from snapshots.
     pub(super) snapshot_bytes_read: u64,
     /// The number of block writes with data, which need space.
@@ -148,11 +152,13 @@ impl Replica {
             forgets_checksums: false,
             write_errors: false,
             garbled: 0,
+            repeats_pages: false,
             snapshots_full: false,
             rotten_in_snapshots: BTreeSet::new(),
             unverified: BTreeSet::new(),
             is_old: false,
             bytes_hashed: 0,
+            pages_repeated: 0,
             snapshot_bytes_read: 0,
             data_writes: 0,
             snapshots: Vec::new(),
@@ -396,6 +402,10 @@ impl Replica {
                 self.eras.push(*era);
                 self.last_closed = self.last_closed.max(EraStamp { epoch, era: *era });
                 Reply::Done
+            }
+            Request::Intents { first, .. } if self.repeats_pages => {
+                self.pages_repeated += 1;
+                Reply::Regions { regions: Vec::new(), next: Some(*first) }
             }
             Request::Intents { above, first } => {
                 let mut found: Vec<u32> = self

@@ -259,6 +259,23 @@ fn resync_has_background_priority_and_the_users_io_does_not() {
     assert!(world.slots[slot].background_requests > 0);
 }
 
+/// Following such a list would cost a request every round trip, and report no error.
+#[test]
+fn resync_fails_and_is_retried_if_a_list_of_regions_does_not_end() {
+    let (mut world, _) = degraded();
+    world.replicas[2].repeats_pages = true;
+    world.revive(2);
+    world.run(ms(3000));
+    assert_eq!(world.isr(), [0, 1]);
+    let pages = world.replicas[2].pages_repeated;
+    assert!((1..100).contains(&pages), "{pages} pages");
+
+    world.replicas[2].repeats_pages = false;
+    world.run(ms(10_000));
+    assert_eq!(world.isr(), [0, 1, 2]);
+    world.assert_identical();
+}
+
 /// R30.
 #[test]
 fn isr_marks_list_a_replica_again_once_it_has_rejoined() {

@@ -54,13 +54,18 @@ impl World {
         self.round_trips(flush)
     }
 
-    /// Kills the engine, drops what it had sent, and resumes its device.
-    fn resume(&mut self, slot: usize) -> usize {
+    /// Kills the engine, drops what it had sent, and starts another for its device.
+    fn restart_engine(&mut self, slot: usize) -> usize {
         self.crash(slot);
         self.kill(1, false);
         self.revive(1);
         self.resumed = true;
-        let next = self.attach(0, &[]);
+        self.attach(0, &[])
+    }
+
+    /// Restarts the engine, and runs until its attach has ended.
+    fn resume(&mut self, slot: usize) -> usize {
+        let next = self.restart_engine(slot);
         self.run(12_000 * MS);
         next
     }
@@ -147,6 +152,27 @@ fn resumed_device_gets_only_the_unreplicated_writes_from_a_replica_without_check
     assert_eq!([0, 3].map(|block| world.replicas[0].value(block)), values);
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
+}
+
+#[test]
+fn resumed_device_waits_for_a_slow_copy_of_its_unreplicated_writes() {
+    let (mut world, slot, values) = crashed_with_bit_rot();
+    world.replicas[1].extra =
+        |request| if request.is_change() { 1000 * MS } else { Duration::ZERO };
+    world.resume(slot);
+    assert_eq!([0, 3].map(|block| world.replicas[0].value(block)), values);
+}
+
+#[test]
+fn resumed_device_stops_waiting_for_a_copy_of_its_unreplicated_writes() {
+    let (mut world, slot, _) = crashed_with_bit_rot();
+    world.replicas[1].extra =
+        |request| if request.is_change() { 60_000 * MS } else { Duration::ZERO };
+    let next = world.restart_engine(slot);
+    world.run(6000 * MS);
+    assert_eq!(world.slots[next].activations, [[0]]);
+    let read = world.read(next, 3);
+    world.round_trips(read);
 }
 
 #[test]

@@ -22,6 +22,8 @@ impl ClusterVersion {
     pub const BACKUPS: Self = Self(2);
     /// The version of release 0.4.0.
     pub const INTEGRITY: Self = Self(3);
+    /// The version of release 0.5.0.
+    pub const LAST_COPY: Self = Self(4);
 }
 
 impl Default for ClusterVersion {
@@ -57,7 +59,7 @@ pub struct UnsupportedVersion {
 
 impl Versions {
     /// Those of this build.
-    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(3) };
+    pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(4) };
 
     #[must_use]
     pub fn contains(self, version: ClusterVersion) -> bool {

@@ -343,6 +343,28 @@ impl Lab {
         self.disks(node).try_for_each(|id| disk::set_mode(&self.layout, id, mode))
     }
 
+    /// Makes each block on a node's disks that begins with `prefix` unreadable, and returns their
+    /// number. The data must have been flushed.
+    ///
+    /// # Errors
+    /// If there is no such node or disk.
+    pub fn add_bad_sectors(
+        &self,
+        node: u64,
+        prefix: &[u8],
+        sector: disk::BadSector,
+    ) -> Result<usize> {
+        self.check_node(node)?;
+        let mut blocks = 0;
+        for id in self.disks(node) {
+            for offset in disk::find_blocks(&self.layout, id, prefix)? {
+                disk::add_bad_sector(&self.layout, id, offset, sector)?;
+                blocks += 1;
+            }
+        }
+        Ok(blocks)
+    }
+
     /// Sets the speed of a node's disk.
     ///
     /// # Errors

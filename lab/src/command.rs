@@ -108,7 +108,7 @@ enum Command {
         #[command(flatten)]
         place: Place,
     },
-    /// Slow down, stall or fail emulated disks, and print their settings and counters as JSON.
+    /// Slow down, stall, damage or fail emulated disks, and print their settings and counters as JSON.
     Disk {
         #[command(flatten)]
         disk: conditions::DiskArguments,
@@ -119,6 +119,16 @@ enum Command {
     Kill {
         /// Node number.
         node: u64,
+        #[command(flatten)]
+        place: Place,
+    },
+    /// Cut the power of a node with emulated disks. `start` turns it on again.
+    PowerCut {
+        /// Node number.
+        node: u64,
+        /// Decides which unflushed blocks are kept, lost or torn.
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
         #[command(flatten)]
         place: Place,
     },
@@ -239,6 +249,12 @@ pub async fn run(arguments: Arguments) -> Result<()> {
         Command::Switch { state, place } => open(&place)?.set_switch(state),
         Command::Disk { disk, place } => disk.apply(&open(&place)?),
         Command::Kill { node, place } => open(&place)?.kill(node),
+        Command::PowerCut { node, seed, place } => {
+            let lab = open(&place)?;
+            let loss = lab.cut_power(node, seed)?;
+            say!("{}", serde_json::to_string(&loss)?);
+            lab.set_disk(node, disk::Mode::Healthy)
+        }
         Command::Start { node, place } => {
             let lab = open(&place)?;
             lab.start(node)?;

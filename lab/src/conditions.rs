@@ -1,10 +1,10 @@
 //! The commands `link`, `filter` and `disk`, which set the conditions of a running lab.
 
 use crate::cluster::Lab;
-use crate::disk::{self, Mode, Profile};
+use crate::disk::{self, BadSector, Mode, Profile};
 use crate::layout::DiskId;
 use crate::net::{Filter, Link};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::time::Duration;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -88,6 +88,58 @@ pub(crate) struct DiskArguments {
     /// Refuse WRITE ZEROES and discard. Linux never sends them again after a refusal.
     #[arg(long)]
     no_write_zeroes: bool,
+    #[command(flatten)]
+    sectors: SectorArguments,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+#[command(next_help_heading = "Bad sectors")]
+struct SectorArguments {
+    /// Make the block of 4 KiB at this byte offset of the pool's device unreadable.
+    #[arg(long, value_name = "OFFSET")]
+    bad_sector: Vec<u64>,
+    /// Make each flushed block that begins with this text unreadable.
+    #[arg(long, value_name = "TEXT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    bad_sector_with: Option<String>,
+    /// Whether each power cut leaves one of the blocks that it tears unreadable.
+    #[arg(long)]
+    torn_sector: Option<bool>,
+    /// How long a read of these sectors takes to fail: 7 on a NAS disk, 20 on a desktop disk.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=600))]
+    error_seconds: u64,
+    /// Serve other requests while such a read is failing.
+    #[arg(long)]
+    no_stall: bool,
+    /// Keep these sectors unreadable when they are written.
+    #[arg(long)]
+    incurable: bool,
+}
+
+impl SectorArguments {
+    fn apply(&self, lab: &Lab, id: DiskId) -> Result<()> {
+        let sector = BadSector {
+            delay: Duration::from_secs(self.error_seconds),
+            stalls_disk: !self.no_stall,
+            curable: !self.incurable,
+        };
+        let mut offsets = self.bad_sector.clone();
+        if let Some(text) = &self.bad_sector_with {
+            let found = disk::find_blocks(&lab.layout, id, text.as_bytes())?;
+            ensure!(
+                !found.is_empty(),
+                "--bad-sector-with: no block on the disk of node {} begins with {text:?}; flush the data first",
+                id.node
+            );
+            offsets.extend(found);
+        }
+        for offset in offsets {
+            disk::add_bad_sector(&lab.layout, id, offset, sector)?;
+        }
+        if let Some(is_unreadable) = self.torn_sector {
+            disk::set_torn_sector(&lab.layout, id, is_unreadable.then_some(sector))?;
+        }
+        Ok(())
+    }
 }
 
 impl DiskArguments {
@@ -112,6 +164,7 @@ impl DiskArguments {
                 ..base
             };
             disk::set_profile(&lab.layout, id, profile)?;
+            self.sectors.apply(lab, id)?;
             if let Some(mode) = self.mode {
                 disk::set_mode(&lab.layout, id, mode)?;
             }

@@ -178,3 +178,30 @@ fn a_disk_counts_slows_down_fails_and_stalls_with_the_data_directory() {
     down::lab(layout).unwrap();
     assert!(!pool::loop_devices().unwrap().iter().any(|device| device.is_below(&layout.dir)));
 }
+
+#[test]
+fn a_bad_sector_fails_reads_until_it_is_written() {
+    let lab = Network::new("sector");
+    let layout = &lab.0;
+    let device = disk::create(layout, 1, programs(), 64 << 20, false).unwrap();
+    let input = format!("if={}", device.display());
+    let output = format!("of={}", device.display());
+    let read = |skip| {
+        exec::run("dd", &[&input, "of=/dev/null", "bs=64k", skip, "count=1", "iflag=direct"])
+    };
+
+    let sector = disk::BadSector { delay: QUIET, ..disk::BadSector::failing_after(0) };
+    disk::add_bad_sector(layout, 1, 100 * 65536 + 4096, sector).unwrap();
+    let begun = Instant::now();
+    assert!(read("skip=100").is_err() && begun.elapsed() >= QUIET);
+    read("skip=101").unwrap();
+    exec::run(
+        "dd",
+        &["if=/dev/zero", &output, "bs=64k", "seek=100", "count=1", "oflag=direct,dsync"],
+    )
+    .unwrap();
+    read("skip=100").unwrap();
+    let status = disk::status(layout, 1).unwrap();
+    assert_eq!((status.counters.failed_reads, status.bad_sectors), (1, vec![]));
+    down::lab(layout).unwrap();
+}

@@ -1,10 +1,12 @@
 //! A disk with a volatile write cache. In a power cut, each block written since the last flush is
-//! kept, lost, or torn at sector boundaries.
+//! kept, lost, or torn at sector boundaries. Blocks of the medium may be unreadable.
 
+use super::bad_sector::BadSector;
 use nix::fcntl::{FallocateFlags, fallocate};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use types::{BLOCK, BlockOp, BlockResult, BufMut, IoError};
 
@@ -33,6 +35,8 @@ pub struct Loss {
     pub torn: usize,
     /// Blocks that kept their old contents.
     pub lost: usize,
+    /// The byte offset of the torn block that has become unreadable.
+    pub unreadable: Option<u64>,
 }
 
 /// The backing file (the medium), and the cached blocks that have not reached it yet.
@@ -41,6 +45,8 @@ pub struct Cache {
     medium: File,
     volatile: BTreeMap<u64, Box<[u8]>>,
     limit: usize,
+    /// By block.
+    bad_sectors: BTreeMap<u64, BadSector>,
 }
 
 impl Cache {
@@ -48,14 +54,40 @@ impl Cache {
     /// back.
     #[must_use]
     pub fn new(medium: File, limit: usize) -> Self {
-        Self { medium, volatile: BTreeMap::new(), limit }
+        Self { medium, volatile: BTreeMap::new(), limit, bad_sectors: BTreeMap::new() }
+    }
+
+    /// Makes the block of the medium that contains byte `offset` unreadable.
+    pub fn add_bad_sector(&mut self, offset: u64, sector: BadSector) {
+        self.bad_sectors.insert(offset / BLOCK, sector);
+    }
+
+    /// The byte offsets of the unreadable blocks.
+    pub fn bad_sectors(&self) -> Vec<u64> {
+        self.bad_sectors.keys().map(|block| block * BLOCK).collect()
+    }
+
+    /// The first bad sector that `op` has to read from the medium.
+    pub fn bad_sector_in(&self, op: &BlockOp) -> Option<BadSector> {
+        let BlockOp::Read { offset, len } = *op else { return None };
+        let blocks = offset / BLOCK..(offset + u64::from(len)).div_ceil(BLOCK);
+        let mut within = self.bad_sectors.range(blocks);
+        within.find(|(block, _)| !self.volatile.contains_key(block)).map(|(_, sector)| *sector)
+    }
+
+    /// These blocks of the medium have been written.
+    fn cure(&mut self, blocks: Range<u64>) {
+        self.bad_sectors.retain(|block, sector| !(sector.curable && blocks.contains(block)));
     }
 
     /// Executes one request, whose range must lie within the medium.
     ///
     /// # Errors
-    /// [`IoError::Io`] if the medium's file cannot be used.
+    /// [`IoError::Io`] for a bad sector, or if the medium's file cannot be used.
     pub fn execute(&mut self, op: BlockOp) -> BlockResult {
+        if self.bad_sector_in(&op).is_some() {
+            return Err(IoError::Io);
+        }
         let done = match op {
             BlockOp::Read { offset, len } => return self.read(offset, len).map(Some).map_err(io),
             BlockOp::Write { offset, data, fua } => {
@@ -113,6 +145,7 @@ impl Cache {
     fn zero(&mut self, offset: u64, len: u64) -> std::io::Result<()> {
         let first = offset.div_ceil(BLOCK);
         let inside = first..first.max((offset + len) / BLOCK);
+        self.cure(inside.clone());
         let covered: Vec<u64> = self.volatile.range(inside).map(|(block, _)| *block).collect();
         for block in covered {
             self.volatile.remove(&block);
@@ -136,17 +169,24 @@ impl Cache {
     fn flush(&mut self) -> std::io::Result<()> {
         for (block, content) in core::mem::take(&mut self.volatile) {
             self.medium.write_all_at(&content, block * BLOCK)?;
+            self.cure(block..block + 1);
         }
         Ok(())
     }
 
-    /// Simulates a power cut. `seed` decides what happens to each unflushed block.
+    /// Simulates a power cut. `seed` decides what happens to each unflushed block. With `torn_sector`,
+    /// one of the torn blocks becomes unreadable: the head was writing it when the power failed.
     ///
     /// # Errors
     /// If the medium's file cannot be written.
-    pub fn lose_power(&mut self, seed: u64) -> std::io::Result<Loss> {
+    pub fn lose_power(
+        &mut self,
+        seed: u64,
+        torn_sector: Option<BadSector>,
+    ) -> std::io::Result<Loss> {
         let mut rng = kit::Rng::from_seed(seed);
         let mut loss = Loss::default();
+        let mut torn = Vec::new();
         for (block, content) in core::mem::take(&mut self.volatile) {
             // Which of the block's eight sectors are new.
             let sectors = match rng.below(3) {
@@ -156,14 +196,24 @@ impl Cache {
             };
             match sectors {
                 0 => loss.lost += 1,
-                0xff => loss.kept += 1,
-                _ => loss.torn += 1,
+                0xff => {
+                    loss.kept += 1;
+                    self.cure(block..block + 1);
+                }
+                _ => torn.push(block * BLOCK),
             }
             for (index, sector) in content.chunks_exact(SECTOR).enumerate() {
                 if sectors & (1 << index) != 0 {
                     self.medium.write_all_at(sector, block * BLOCK + (index * SECTOR) as u64)?;
                 }
             }
+        }
+        loss.torn = torn.len();
+        if let Some(sector) = torn_sector
+            && let Some(offset) = rng.pick(&torn)
+        {
+            self.add_bad_sector(offset, sector);
+            loss.unreadable = Some(offset);
         }
         Ok(loss)
     }
@@ -212,7 +262,7 @@ mod tests {
             write(&mut disk, block, 2);
             assert_eq!(read(&mut disk, block), [2; BLOCK_LEN]);
         }
-        let loss = disk.lose_power(7).unwrap();
+        let loss = disk.lose_power(7, None).unwrap();
         assert_eq!(loss.kept + loss.torn + loss.lost, 32);
         let mut seen = Loss::default();
         for block in 0..BLOCKS {
@@ -231,6 +281,41 @@ mod tests {
         assert!(loss.kept > 0 && loss.torn > 0 && loss.lost > 0);
     }
 
+    fn is_readable(disk: &mut Cache, blocks: Range<u64>) -> bool {
+        let len = ((blocks.end - blocks.start) * BLOCK) as u32;
+        disk.execute(BlockOp::Read { offset: blocks.start * BLOCK, len }).is_ok()
+    }
+
+    #[test]
+    fn bad_sector_fails_whole_requests_until_a_write_reaches_the_medium() {
+        for curable in [true, false] {
+            let mut disk = disk(1000);
+            disk.add_bad_sector(
+                5 * BLOCK + 512,
+                BadSector { curable, ..BadSector::failing_after(7) },
+            );
+            assert!(!is_readable(&mut disk, 0..8));
+            assert!(is_readable(&mut disk, 0..5) && is_readable(&mut disk, 6..8));
+            write(&mut disk, 5, 1);
+            assert!(is_readable(&mut disk, 0..8), "the cache has the block");
+            assert_eq!(disk.bad_sectors(), [5 * BLOCK]);
+            disk.execute(BlockOp::Flush).unwrap();
+            assert_eq!(is_readable(&mut disk, 0..8), curable);
+        }
+    }
+
+    #[test]
+    fn one_torn_block_becomes_unreadable() {
+        let mut disk = disk(1000);
+        for block in 0..BLOCKS {
+            write(&mut disk, block, 1);
+        }
+        let loss = disk.lose_power(7, Some(BadSector::failing_after(2))).unwrap();
+        let unreadable = (0..BLOCKS).filter(|block| !is_readable(&mut disk, *block..block + 1));
+        let offsets: Vec<u64> = unreadable.map(|block| block * BLOCK).collect();
+        assert_eq!(offsets, [loss.unreadable.unwrap()]);
+    }
+
     #[test]
     fn discard_zeroes_cached_data_and_full_cache_is_written_back() {
         let mut disk = disk(4);
@@ -247,7 +332,7 @@ mod tests {
         assert!(disk.volatile.len() <= 4, "a full cache is written");
         disk.execute(BlockOp::Flush).unwrap();
         assert!(disk.volatile.is_empty());
-        assert_eq!(disk.lose_power(1).unwrap(), Loss::default());
+        assert_eq!(disk.lose_power(1, None).unwrap(), Loss::default());
         assert_eq!(read(&mut disk, 14), [9; BLOCK_LEN]);
     }
 }

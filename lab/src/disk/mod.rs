@@ -1,16 +1,19 @@
 //! An emulated disk for a node's pool. One process serves a file through FUSE with a volatile write
-//! cache, and can be made to run slowly, lose power, fail or hang. The pool is a loop device on that
-//! file. A second partition may hold the node's data directory, which is then as slow as the pool
+//! cache, and can be made to run slowly, lose power, have bad sectors, fail or hang. The pool is a loop
+//! device on that file.
+//! A second partition may hold the node's data directory, which is then as slow as the pool
 //! and hangs with it.
 //!
 //! The process runs in the hub's namespace, so that it survives when all of the node's processes
 //! are killed.
 
+mod bad_sector;
 mod cache;
 mod model;
 pub(crate) mod server;
 mod timing;
 
+pub use bad_sector::BadSector;
 pub use cache::{Loss, Mode};
 pub use model::{Counters, Status};
 pub use timing::Profile;
@@ -24,13 +27,17 @@ use model::Request;
 use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use types::BLOCK;
 
 /// Size of the partition for the data directory.
 const SYSTEM_BYTES: u64 = 2 << 30;
 const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How much of a disk is searched at a time.
+const SEARCH_BYTES: usize = 1 << 20;
 
 /// Creates `disk` and returns the device for its pool. If the disk is `shared`, its
 /// second partition is mounted as the node's data directory.
@@ -106,6 +113,59 @@ pub fn status(layout: &Layout, disk: impl Into<DiskId>) -> Result<Status> {
 /// If the node has no emulated disk.
 pub fn cut_power(layout: &Layout, disk: impl Into<DiskId>, seed: u64) -> Result<Loss> {
     Ok(send(layout, disk, Request::Cut(seed))?.loss)
+}
+
+/// Makes the block of 4 KiB that contains byte `offset` of the pool's device unreadable.
+///
+/// # Errors
+/// If the node has no emulated disk.
+pub fn add_bad_sector(
+    layout: &Layout,
+    disk: impl Into<DiskId>,
+    offset: u64,
+    sector: BadSector,
+) -> Result<()> {
+    send(layout, disk, Request::BadSector(offset, sector)).map(drop)
+}
+
+/// From now on, each power cut turns one of the blocks that it tears into `sector`. With `None`,
+/// they all stay readable.
+///
+/// # Errors
+/// If the node has no emulated disk.
+pub fn set_torn_sector(
+    layout: &Layout,
+    disk: impl Into<DiskId>,
+    sector: Option<BadSector>,
+) -> Result<()> {
+    send(layout, disk, Request::TornSector(sector)).map(drop)
+}
+
+/// Returns the byte offsets of the pool's blocks that begin with `prefix`. The data must have been
+/// flushed, because the disk's cache is not searched.
+///
+/// # Errors
+/// If the pool's file cannot be read.
+pub fn find_blocks(layout: &Layout, disk: impl Into<DiskId>, prefix: &[u8]) -> Result<Vec<u64>> {
+    let path = layout.pool_file(disk);
+    find_in_file(&path, prefix).with_context(|| format!("searching {}", path.display()))
+}
+
+pub(crate) fn find_in_file(path: &Path, prefix: &[u8]) -> std::io::Result<Vec<u64>> {
+    let file = fs::File::open(path)?;
+    let size = file.metadata()?.len();
+    let mut buffer = vec![0; SEARCH_BYTES];
+    let mut offsets = Vec::new();
+    for start in (0..size).step_by(SEARCH_BYTES) {
+        let length = SEARCH_BYTES.min((size - start) as usize);
+        file.read_exact_at(&mut buffer[..length], start)?;
+        for (index, block) in (0..).zip(buffer[..length].chunks(BLOCK as usize)) {
+            if block.starts_with(prefix) {
+                offsets.push(start + index * BLOCK);
+            }
+        }
+    }
+    Ok(offsets)
 }
 
 fn send(layout: &Layout, disk: impl Into<DiskId>, request: Request) -> Result<Status> {

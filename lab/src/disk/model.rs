@@ -1,5 +1,6 @@
 //! The state of an emulated disk: its settings, its contents and the requests in progress.
 
+use super::bad_sector::BadSector;
 use super::cache::{Cache, Loss, Mode};
 use super::timing::{Profile, Schedule};
 use serde::{Deserialize, Serialize};
@@ -18,6 +19,8 @@ const POOL: usize = 0;
 pub struct Counters {
     pub reads: u64,
     pub bytes_read: u64,
+    /// Reads that have met a bad sector.
+    pub failed_reads: u64,
     pub writes: u64,
     pub bytes_written: u64,
     /// Flushes of a cache that was not empty. A write with FUA counts as a write and a flush.
@@ -27,13 +30,17 @@ pub struct Counters {
 }
 
 /// The disk's reply to every control request.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub mode: Mode,
     pub profile: Profile,
     pub counters: Counters,
     /// What the last power cut did.
     pub loss: Loss,
+    /// The byte offsets of the pool's unreadable blocks.
+    pub bad_sectors: Vec<u64>,
+    /// What a power cut makes of one of the blocks that it tears, unless all stay readable.
+    pub torn_sector: Option<BadSector>,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -43,6 +50,9 @@ pub(super) enum Request {
     Profile(Profile),
     /// A power cut with this seed.
     Cut(u64),
+    /// The block at this byte offset of the pool becomes unreadable.
+    BadSector(u64, BadSector),
+    TornSector(Option<BadSector>),
 }
 
 /// A request that was executed, and whose reply is held back until `due`.
@@ -75,6 +85,8 @@ impl Disk {
                 profile: Profile::INSTANT,
                 counters: Counters::default(),
                 loss: Loss::default(),
+                bad_sectors: Vec::new(),
+                torn_sector: None,
             },
             unflushed: false,
             schedule: Schedule::IDLE,
@@ -88,15 +100,24 @@ impl Disk {
             Request::Status => {}
             Request::Mode(mode) => self.status.mode = mode,
             Request::Profile(profile) => self.status.profile = profile,
+            Request::BadSector(offset, sector) => {
+                self.partitions[POOL].add_bad_sector(offset, sector)
+            }
+            Request::TornSector(sector) => self.status.torn_sector = sector,
             Request::Cut(seed) => {
                 self.status.mode = Mode::Errors;
-                self.status.loss = self.partitions[POOL].lose_power(seed)?;
+                self.status.loss =
+                    self.partitions[POOL].lose_power(seed, self.status.torn_sector)?;
+                // The disk stops retrying its bad sectors.
+                self.schedule = Schedule::IDLE;
                 for reply in self.replies.iter_mut().filter(|reply| reply.partition == POOL) {
                     reply.result = Err(IoError::Io);
+                    reply.due = Instant(0);
                 }
             }
         }
-        Ok(self.status)
+        self.status.bad_sectors = self.partitions[POOL].bad_sectors();
+        Ok(self.status.clone())
     }
 
     pub(super) fn can_zero(&self) -> bool {
@@ -113,7 +134,16 @@ impl Disk {
             return (Vec::new(), None);
         }
         while let Some((partition, id, op)) = self.waiting.pop_front() {
-            let due = now.after(self.schedule.add(&self.status.profile, now, partition, &op));
+            let mut due = now.after(self.schedule.add(&self.status.profile, now, partition, &op));
+            if self.status.mode == Mode::Healthy
+                && let Some(sector) = self.partitions[partition].bad_sector_in(&op)
+            {
+                self.status.counters.failed_reads += 1;
+                due = due.after(sector.delay);
+                if sector.stalls_disk {
+                    self.schedule.occupy(sector.delay);
+                }
+            }
             let result = self.execute(partition, op);
             self.replies.push(Reply { due, partition, id, result });
         }
@@ -149,6 +179,33 @@ impl Disk {
             }
             BlockOp::Flush => counters.flushes += u64::from(std::mem::take(&mut self.unflushed)),
             BlockOp::Allocation { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+    use std::time::Duration;
+
+    #[test]
+    fn read_of_a_bad_sector_fails_late_and_may_stall_the_disk() {
+        let later = Instant(0).after(Duration::from_secs(7));
+        for (stalls_disk, served_at_once) in [(true, 0), (false, 1)] {
+            let medium = tempfile::tempfile().unwrap();
+            medium.set_len(1 << 20).unwrap();
+            let mut disk = Disk::new(vec![medium]);
+            let sector = BadSector { stalls_disk, ..BadSector::failing_after(7) };
+            disk.control(Request::BadSector(0, sector)).unwrap();
+            disk.enqueue(POOL, IoId(1), BlockOp::Read { offset: 0, len: 4096 });
+            disk.enqueue(POOL, IoId(2), BlockOp::Read { offset: 8192, len: 4096 });
+
+            let (replies, next) = disk.advance(Instant(0));
+            assert_eq!((replies.len(), next), (served_at_once, Some(later)));
+            let (replies, _) = disk.advance(later);
+            assert_eq!(replies.len(), 2 - served_at_once);
+            assert!(replies.iter().all(|reply| reply.result.is_err() == (reply.id == IoId(1))));
         }
     }
 }

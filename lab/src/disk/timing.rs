@@ -98,6 +98,11 @@ impl Schedule {
         self.busy_until.since(now).saturating_sub(cached) + profile.latency
     }
 
+    /// Keeps the medium busy for `time` after the last request.
+    pub(super) fn occupy(&mut self, time: Duration) {
+        self.busy_until = self.busy_until.after(time);
+    }
+
     fn transfer(&mut self, profile: &Profile, partition: usize, offset: u64, len: u64) -> Duration {
         let seeks = self.head.0 != partition || self.head.1.abs_diff(offset) > TRACK;
         self.head = (partition, offset + len);

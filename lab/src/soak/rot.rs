@@ -1,16 +1,15 @@
 //! Bit rot: changes data in the files behind a node's disks, without the node's knowledge.
 
 use crate::cluster::Lab;
+use crate::disk::find_in_file;
 use anyhow::{Context as _, Result, ensure};
 use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use types::BLOCK;
 
 /// What the damaged bytes become, and where they are in their block.
 const DAMAGE: [u8; 3] = [0xa5, 0x5a, 0xa5];
 const DAMAGE_OFFSET: u64 = 100;
-const READ_BYTES: usize = 1 << 20;
 
 /// Damages each block on the disks of `node` that begins with `stamp` in little-endian order. The
 /// data must have been flushed, because the disks' caches are not searched.
@@ -26,27 +25,21 @@ pub(super) fn damage(lab: &Lab, node: u64, stamp: u64) -> Result<()> {
 
 /// Returns the number of damaged blocks.
 fn damage_file(path: &Path, stamp: u64) -> Result<u64> {
-    let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let size = file.metadata()?.len();
-    let mut buffer = vec![0; READ_BYTES];
-    let mut damaged = 0;
-    for start in (0..size).step_by(READ_BYTES) {
-        let length = READ_BYTES.min((size - start) as usize);
-        file.read_exact_at(&mut buffer[..length], start)?;
-        for (index, block) in (0..).zip(buffer[..length].chunks(BLOCK as usize)) {
-            if block.starts_with(&stamp.to_le_bytes()) {
-                file.write_all_at(&DAMAGE, start + index * BLOCK + DAMAGE_OFFSET)?;
-                damaged += 1;
-            }
-        }
+    let file = OpenOptions::new().write(true).open(path)?;
+    let offsets = find_in_file(path, &stamp.to_le_bytes())?;
+    for offset in &offsets {
+        file.write_all_at(&DAMAGE, offset + DAMAGE_OFFSET)?;
     }
-    Ok(damaged)
+    Ok(offsets.len() as u64)
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+    use types::BLOCK;
+
+    const READ_BYTES: usize = 1 << 20;
 
     #[test]
     fn only_blocks_that_begin_with_the_stamp_are_damaged() {

@@ -6,6 +6,7 @@ const STORED: &[&str] = &[
     "Attachment",
     "BackupSummary",
     "BrokenPath",
+    "ByteSpan",
     "DeadMount",
     "Diagnostics",
     "Event",

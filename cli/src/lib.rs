@@ -27,6 +27,7 @@ mod drain;
 mod failovers;
 mod gather;
 mod key_files;
+mod lost_files;
 mod manual;
 mod node_job;
 mod orphan;

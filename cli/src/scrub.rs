@@ -1,6 +1,7 @@
 //! `holdfast volume scrub` and `holdfast volume accept-loss`.
 
 use crate::connection::target::Target;
+use crate::lost_files;
 use crate::output::{Output, Table};
 use crate::progress::{Progress, Unit};
 use anyhow::{Context as _, Result};
@@ -49,11 +50,17 @@ pub async fn run(target: &Target, volume: &str, on_loss: OnLoss, output: Output)
             OnLoss::Accept => node.accept_loss(id).await,
         }
     };
-    show(
-        &progress.follow(target.observer(), TaskKind::Scrub, &found.name, scrub).await?,
-        id,
-        output,
-    )
+    let result = progress.follow(target.observer(), TaskKind::Scrub, &found.name, scrub).await?;
+    let shown = show(&result, id, output);
+    if result.unrepairable_blocks > 0
+        && !result.loss_accepted
+        && let Ok(damaged) = target.client().get_volume(id).await
+    {
+        for line in lost_files::describe(target, &damaged).await {
+            eprintln!("{line}");
+        }
+    }
+    shown
 }
 
 fn show(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()> {

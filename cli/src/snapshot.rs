@@ -119,6 +119,7 @@ fn table(snapshots: &[Snapshot], space: &BTreeMap<String, Space>) -> Table {
         let [used, _, freed] = space::cells(space.get(&snapshot.snapshot_id));
         let state = match (snapshot.ready, snapshot.degraded) {
             (false, _) => "creating",
+            _ if snapshot.lost_blocks > 0 => "ready, blocks lost",
             (true, true) => "ready, degraded",
             (true, false) => "ready",
         };
@@ -148,6 +149,7 @@ fn snapshot_json(snapshot: &Snapshot, space: &BTreeMap<String, Space>) -> Value 
         "nodes": snapshot.nodes,
         "fs_type": snapshot.fs_type,
         "degraded": snapshot.degraded,
+        "lost_blocks": snapshot.lost_blocks,
         "group_id": snapshot.group_id,
         "group_name": snapshot.group_name,
         "space": space.get(&snapshot.snapshot_id),

@@ -332,6 +332,9 @@ pub fn show(volume: &Volume, output: Output) -> Result<()> {
     if let Some(migration) = health::migration::describe(volume) {
         details.push(migration);
     }
+    if volume.has_lost_blocks() {
+        details.push(format!("lost: {}", health::describe_losses(volume)));
+    }
     if details.is_empty() || output.json {
         return Ok(());
     }
@@ -380,6 +383,7 @@ pub fn table(volumes: &[Volume]) -> Table {
             })
             .collect();
         let degraded = if volume.degraded { " DEGRADED" } else { "" };
+        let lost = if volume.has_lost_blocks() { " BLOCKS LOST" } else { "" };
         table.row([
             volume.volume_id.clone(),
             label(volume).to_owned(),
@@ -392,7 +396,7 @@ pub fn table(volumes: &[Volume]) -> Table {
                 (true, 0) => "no key yet".to_owned(),
                 (true, generation) => format!("key {generation}"),
             },
-            format!("{}{degraded}", replicas.join(", ")),
+            format!("{}{degraded}{lost}", replicas.join(", ")),
         ]);
     }
     table
@@ -445,6 +449,8 @@ pub fn volume_json(volume: &Volume) -> Value {
         "share": volume.share,
         "migration": volume.migration,
         "degraded": volume.degraded,
+        "lost": volume.lost,
+        "lost_unlisted": volume.lost_unlisted,
         "replicas": replicas,
     })
 }

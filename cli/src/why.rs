@@ -2,8 +2,10 @@
 
 use crate::connection::target::TargetOptions;
 use crate::gather::{Depth, Origin, Source};
+use crate::lost_files;
 use crate::output::Output;
 use anyhow::Result;
+use client::api::Volume;
 use health::why::{Answer, Finding};
 
 #[derive(Clone, Debug, clap::Args)]
@@ -30,11 +32,36 @@ pub async fn why(options: &TargetOptions, arguments: WhyArguments, output: Outpu
         eprintln!("warning: this diagnosis leaves out {what}");
     }
     let seen = source.gather(Depth::Volumes).await?.seen;
-    output.line(&match health::why::why(&seen, &kubernetes, &arguments.name)? {
-        answer if output.json => serde_json::to_string(&answer)?,
+    let answer = health::why::why(&seen, &kubernetes, &arguments.name)?;
+    let damaged = answer.finding.as_ref().and_then(|finding| finding.damaged_volume.as_ref());
+    let files = match damaged.and_then(|id| seen.volume(id)) {
+        Some(volume) => files_of(&source, volume).await,
+        None => Vec::new(),
+    };
+    if output.json {
+        let mut json = serde_json::to_value(&answer)?;
+        if !files.is_empty() {
+            json["lost"] = files.into();
+        }
+        return output.line(&json.to_string());
+    }
+    output.line(&match answer {
         Answer { subject, finding: None } => format!("{subject}: no problems found"),
-        Answer { subject, finding: Some(Finding { facts, cause, next }) } => {
-            format!("{subject}: {facts}\ncause: {cause}\nnext:  {next}")
+        Answer { subject, finding: Some(Finding { facts, cause, next, .. }) } => {
+            let lost: String = files.iter().map(|line| format!("\nlost:  {line}")).collect();
+            format!("{subject}: {facts}\ncause: {cause}{lost}\nnext:  {next}")
         }
     })
+}
+
+/// What the lost blocks of `volume` belong to. An archive has no names of files.
+async fn files_of(source: &Source, volume: &Volume) -> Vec<String> {
+    match source {
+        Source::Direct(target, _) => lost_files::describe(target, volume).await,
+        Source::Kubectl(_, options, _) => match options.connect().await {
+            Ok(target) => lost_files::describe(&target, volume).await,
+            Err(error) => vec![format!("the files cannot be named: {error:#}")],
+        },
+        Source::Archive(_) => Vec::new(),
+    }
 }

@@ -19,6 +19,23 @@ pub fn replica_summary(volume: &api::Volume) -> String {
     text
 }
 
+/// The entry for a volume with the `lost` blocks, and with others if some are `unlisted`.
+pub fn loss_entry(lost: &[api::LostBlocks], unlisted: bool) -> Option<VolumeHealthEntry> {
+    let is_in_volume = lost.iter().any(|run| run.snapshot_id.is_empty());
+    let (status, reason, place) = if is_in_volume || lost.is_empty() && unlisted {
+        (Kind::DataLoss, "BlocksLost", "the volume")
+    } else if !lost.is_empty() {
+        (Kind::Degraded, "SnapshotBlocksLost", "a snapshot")
+    } else {
+        return None;
+    };
+    Some(VolumeHealthEntry {
+        status: status.into(),
+        reason: reason.into(),
+        message: format!("no in-sync replica can read some blocks of {place}; run `holdfast why`"),
+    })
+}
+
 /// Lists the problems of `volume`, worst first. The list is empty for a healthy volume.
 pub fn health(volume: &api::Volume) -> VolumeHealth {
     let provisioned = !matches!(
@@ -47,6 +64,7 @@ pub fn health(volume: &api::Volume) -> VolumeHealth {
                 ..entry(Kind::Inaccessible, "AttachmentFailed")
             });
         }
+        health_statuses.extend(loss_entry(&volume.lost, volume.lost_unlisted));
         if reachable && volume.degraded {
             health_statuses.push(entry(Kind::Degraded, "ReplicasMissing"));
         }
@@ -81,6 +99,23 @@ mod tests {
             ..api::Volume::default()
         };
         assert_eq!(replica_summary(&volume), "2 of 2 replicas in sync");
+    }
+
+    #[test]
+    fn lost_blocks_of_a_detached_volume_or_its_snapshot_are_a_problem() {
+        let status = ReplicaStatus::InSync.into();
+        for (snapshot_id, expected) in [("", Kind::DataLoss), ("id", Kind::Degraded)] {
+            let volume = api::Volume {
+                state: api::VolumeState::Detached.into(),
+                replicas: vec![api::Replica { in_sync: true, status, ..Default::default() }],
+                lost: vec![api::LostBlocks {
+                    snapshot_id: snapshot_id.into(),
+                    ..Default::default()
+                }],
+                ..api::Volume::default()
+            };
+            assert_eq!(health(&volume).health_statuses[0].status(), expected);
+        }
     }
 
     #[test]

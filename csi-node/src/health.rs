@@ -5,6 +5,7 @@ use crate::service::NodeService;
 use client::api::PoolState;
 use client::api::{Attachment, ReplicaRole};
 use core::time::Duration;
+use csi_common::volume_health::loss_entry;
 use proto::csi::StorageHealthErrorType as Backend;
 use proto::csi::VolumeHealthErrorType as Kind;
 use proto::csi::node_get_storage_health_response::StorageBackendHealth;
@@ -94,6 +95,9 @@ fn entries(attachment: &Attachment) -> Vec<VolumeHealthEntry> {
         let message =
             format!("{} blocks of 4 KiB have no good replica", attachment.unrepairable_blocks);
         entries.push(entry(Kind::DataLoss, "BlocksLost", message));
+    } else {
+        // The engine knows only what it has found itself, and counts no snapshots.
+        entries.extend(loss_entry(&attachment.lost, !attachment.lost_unlisted.is_empty()));
     }
     if attachment.waiting_writes > 0 {
         let writes = attachment.waiting_writes;
@@ -152,5 +156,7 @@ mod tests {
         assert_eq!(found.collect::<Vec<_>>(), [(Kind::Inaccessible, "WaitingForSpace".to_owned())]);
         let lost = (Kind::DataLoss, "BlocksLost".to_owned());
         assert_eq!(of(false, 3, ["member", "out of sync"]), [lost, missing()]);
+        let reattached = Attachment { lost: vec![Default::default()], ..Attachment::default() };
+        assert_eq!(entries(&reattached)[0].status(), Kind::DataLoss);
     }
 }

@@ -74,6 +74,10 @@ pub type Jobs = Vec<(Duration, Box<dyn Job>)>;
 /// One lock per job, held while that job has the filesystem open.
 type Locks = Vec<Arc<AsyncMutex<()>>>;
 
+/// The indexes of the locks for on-demand work. A search for lost blocks must not delay a snapshot.
+const SYNC_LOCK: usize = 0;
+const LOST_BLOCKS_LOCK: usize = 1;
+
 /// Permission to keep a filesystem open.
 #[derive(Debug)]
 pub struct Access {
@@ -90,8 +94,7 @@ pub struct PauseGuard {
 
 struct Entry {
     staged: Staged,
-    /// The first lock is for on-demand work ([`Maintenance::lock`]). Each job has one of the
-    /// others.
+    /// The first two are [`SYNC_LOCK`] and [`LOST_BLOCKS_LOCK`]. Each job has one of the others.
     locks: Locks,
     /// Aborted when dropped. A step that is already running on its thread still finishes.
     tasks: JoinSet<()>,
@@ -135,7 +138,7 @@ impl Maintenance {
             return;
         }
         let mut tasks = JoinSet::new();
-        let mut locks = Locks::from([Arc::default()]);
+        let mut locks = Locks::from([Arc::default(), Arc::default()]);
         for (first, job) in (self.jobs)(&staged) {
             let lock = Arc::default();
             locks.push(Arc::clone(&lock));
@@ -198,10 +201,19 @@ impl Maintenance {
     /// Returns the staged filesystem of `volume` with permission to open it, or `None` if it is not
     /// staged.
     pub async fn lock(&self, volume: VolumeId) -> Option<(Staged, Access)> {
+        self.lock_at(volume, SYNC_LOCK).await
+    }
+
+    /// Like [`Self::lock`], but neither waits for the other.
+    pub async fn lock_for_lost_blocks(&self, volume: VolumeId) -> Option<(Staged, Access)> {
+        self.lock_at(volume, LOST_BLOCKS_LOCK).await
+    }
+
+    async fn lock_at(&self, volume: VolumeId, index: usize) -> Option<(Staged, Access)> {
         let (staged, lock) = {
             let entries = self.entries();
             let entry = entries.get(&volume)?;
-            (entry.staged.clone(), Arc::clone(entry.locks.first()?))
+            (entry.staged.clone(), Arc::clone(entry.locks.get(index)?))
         };
         Some((staged, access(&lock, &self.gate).await))
     }

@@ -102,7 +102,7 @@ impl NodeService {
         }
     }
 
-    /// Scans for staged filesystems forever. Spawn it once.
+    /// Scans for staged filesystems forever, and has their free lost blocks discarded. Spawn it once.
     pub async fn maintain_all(self) {
         loop {
             if let Err(error) = self.maintenance.forget_unmounted() {
@@ -114,6 +114,13 @@ impl NodeService {
                     let device = mounts::device_number(Path::new(&attachment.device));
                     if !device.is_ok_and(|(device, _)| self.maintenance.has(volume, device)) {
                         self.maintain(volume, attachment).await;
+                    }
+                    if !attachment.lost.is_empty() {
+                        let this = self.clone();
+                        let attachment = attachment.clone();
+                        tokio::spawn(async move {
+                            this.discard_free_lost_blocks(volume, &attachment).await;
+                        });
                     }
                 }
             }

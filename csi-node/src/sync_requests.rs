@@ -1,5 +1,5 @@
-//! Serves the replicator's requests to sync a filesystem (before a snapshot) or to pause background
-//! jobs (before the replicator exits). Only this process has the filesystems mounted.
+//! Serves the replicator's requests to sync a filesystem (before a snapshot), to locate its lost blocks,
+//! or to pause background jobs (before the replicator exits). Only this process has the filesystems mounted.
 
 use crate::Error;
 use crate::maintenance::PauseGuard;
@@ -8,6 +8,7 @@ use client::api::{SyncRequest, SyncResult};
 use core::time::Duration;
 use nix::unistd::syncfs;
 use tokio::time::{sleep, timeout};
+use types::VolumeId;
 
 /// Delay between attempts to reach the replicator.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,35 +28,22 @@ impl NodeService {
             match self.client.sync_filesystems().await {
                 Ok((mut orders, results)) => {
                     drop(paused.take());
-                    while let Ok(Some(SyncRequest { request_id, volume_id, share_client })) =
-                        orders.message().await
-                    {
+                    while let Ok(Some(request)) = orders.message().await {
                         let this = self.clone();
                         let results = results.clone();
-                        if volume_id.is_empty() {
+                        if request.volume_id.is_empty() {
                             paused = this.pause().await;
-                            let error = if paused.is_some() {
-                                ""
-                            } else {
-                                "jobs are still waiting for a device"
-                            };
+                            let mut result =
+                                SyncResult { request_id: request.request_id, ..Default::default() };
+                            if paused.is_none() {
+                                result.error = "jobs are still waiting for a device".to_owned();
+                            }
                             // The replicator may have timed out and exited.
-                            let _ =
-                                results.send(SyncResult { request_id, error: error.into() }).await;
+                            let _ = results.send(result).await;
                             continue;
                         }
                         tokio::spawn(async move {
-                            let done = timeout(
-                                SYNC_TIMEOUT,
-                                this.sync_filesystem(&volume_id, share_client),
-                            )
-                            .await;
-                            let error = match done {
-                                Ok(Ok(())) => String::new(),
-                                Ok(Err(error)) => error.to_string(),
-                                Err(_) => "the device does not answer".to_owned(),
-                            };
-                            let _ = results.send(SyncResult { request_id, error }).await;
+                            let _ = results.send(this.answer(request).await).await;
                         });
                     }
                 }
@@ -67,16 +55,35 @@ impl NodeService {
         }
     }
 
+    /// Carries out a request about one volume.
+    async fn answer(&self, request: SyncRequest) -> SyncResult {
+        let SyncRequest { request_id, volume_id, share_client, locate } = request;
+        let mut result = SyncResult { request_id, ..SyncResult::default() };
+        let Ok(volume) = volume_id.parse() else { return result };
+        if locate.is_empty() {
+            match timeout(SYNC_TIMEOUT, self.sync_filesystem(volume, share_client)).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => result.error = error.to_string(),
+                Err(_) => result.error = "the device does not answer".to_owned(),
+            }
+        } else {
+            match self.locate_lost_blocks(volume, locate).await {
+                Ok(located) => result.located = Some(located),
+                Err(error) => result.error = error.to_string(),
+            }
+        }
+        result
+    }
+
     /// Waits for running syncs and trims, and blocks new ones until the guard is dropped. Returns
     /// `None` on timeout, which means that a device does not answer.
     pub async fn pause(&self) -> Option<PauseGuard> {
         timeout(DRAIN_TIMEOUT, self.maintenance.pause()).await.ok()
     }
 
-    /// Syncs the filesystem of `volume`, if it is mounted. With `share_client`, syncs this node's
+    /// Syncs the filesystem of volume `id`, if it is mounted. With `share_client`, syncs this node's
     /// NFS mount of it instead.
-    async fn sync_filesystem(&self, volume: &str, share_client: bool) -> Result<(), Error> {
-        let Ok(id) = volume.parse() else { return Ok(()) };
+    async fn sync_filesystem(&self, id: VolumeId, share_client: bool) -> Result<(), Error> {
         if share_client {
             return Ok(self.shares()?.sync(id, SYNC_TIMEOUT).await?);
         }

@@ -142,6 +142,7 @@ impl NodeService {
         let any = || table.showing(number, &name).find(|mount| mount.device == number);
         if let Some(mount) = mounted.or_else(any) {
             mounts::thaw(&mount.point, &self.bounded).await;
+            self.discard_before_unmount(attachment, &mount.point).await;
         }
         let health = if late { Health::Abandoned } else { Health::Alive };
         // Bind mounts of its directories and files, such as kubelet's subPath mounts.

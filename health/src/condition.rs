@@ -113,11 +113,19 @@ conditions! {
          node that is down.",
         "Bring back a node or disk that `holdfast volume get VOLUME` marks with `*`. If it is gone \
          permanently, run `holdfast volume salvage VOLUME`, which shows what would be lost.";
+    BlocksUnreadable, InDanger, "blocks are unreadable, but a replica that is not in sync may have them",
+        "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
+         A replica that has left the ISR is kept, because its copies may be intact.",
+        "First bring back the replica on NODE, and wait for its resync, which repairs the blocks \
+         that it has. Do not wipe it. If it is gone permanently, or its resync cannot supply them, \
+         restore the affected files, or run `holdfast volume accept-loss VOLUME --force`.";
     BlocksLost, InDanger, "blocks are unreadable on every replica",
         "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
          Rebuilds, moves and backups continue, and carry them as lost.",
-        "Restore the affected files, or the volume, from a backup. Or run `holdfast volume \
-         accept-loss VOLUME`, which overwrites the blocks with zeros.";
+        "`holdfast why VOLUME` names the affected files of a mounted volume. Restore them, or the \
+         volume, from a backup, and delete the snapshots that are listed. Blocks of deleted files \
+         are cleared by `fstrim`. Or run `holdfast volume accept-loss VOLUME`, which overwrites the \
+         blocks with zeros.";
     ReplicasDiffer, InDanger, "in-sync replicas differ",
         "A scrub found different data on two replicas, and no checksum says which are right. This \
          is reported until `holdfast volume scrub` finds them equal in a later attachment.",
@@ -258,6 +266,10 @@ conditions! {
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
          with enough free space. Clones wait until one of them, or their source, has been rebuilt.";
+    LossSuspected, Degraded, "blocks may be lost, and are being checked",
+        "The volume may share blocks that its source or one of its clones has lost, or a rebuild \
+         could not read a block.",
+        "Wait. The check needs all in-sync replicas, and also runs if the volume is detached.";
     BlocksUnverified, Degraded, "recently written blocks have no trusted checksum yet",
         "All in-sync replicas have crashed. Until they have been read and compared, bit rot in these \
          blocks would go unnoticed.",
@@ -298,6 +310,11 @@ impl Condition {
                 | Self::DiskForeign
                 | Self::DiskUnreliable
         )
+    }
+
+    /// Whether it means that no in-sync replica can read some blocks of a volume.
+    pub(crate) const fn is_about_loss(self) -> bool {
+        matches!(self, Self::BlocksUnreadable | Self::BlocksLost)
     }
 }
 

@@ -37,7 +37,7 @@ pub use backups::describe_backups;
 pub use cause::Cause;
 pub use condition::{Condition, Health};
 pub use contents::Contents;
-pub use damage::describe_lost;
+pub use damage::{describe_losses, describe_lost};
 pub use observation::{
     Observation, Progress, awaiting_failover, in_sync, label, size, used_percent,
 };

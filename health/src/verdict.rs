@@ -26,10 +26,6 @@ const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network betw
 const CHECK_AGAIN: &str = "A node still knows a leader, which may only be slow or unreachable from here. Check again, \
     and use `--timeout` to wait longer.";
 
-/// Replaces the remedy for lost blocks of deleted volumes, which no command can address.
-const DELETE_SNAPSHOTS: &str = "Restore what you still need from these snapshots into new volumes, and then delete the \
-    snapshots.";
-
 /// One problem that lowers the cluster's health.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reason {
@@ -78,6 +74,32 @@ impl Reason {
             reason.volumes.push(job.volume_id.clone());
         }
         reason
+    }
+
+    /// One reason for all `volumes` that are in `condition`.
+    fn of_volumes(seen: &Observation, condition: Condition, volumes: Vec<String>) -> Self {
+        let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
+        let names = abridged(names);
+        let mut reason = Self::new(condition, format!("{}: {names}", condition.cause().symptom));
+        let deleted = seen.cluster.deleted_volumes.iter();
+        let deleted: Vec<&str> =
+            deleted.filter(|volume| volumes.contains(&volume.volume_id)).map(label).collect();
+        if !deleted.is_empty() {
+            reason.text +=
+                &format!("; only snapshots are left of {}", abridged(deleted.into_iter()));
+        }
+        let known: Vec<&Volume> = volumes.iter().filter_map(|id| seen.volume(id)).collect();
+        if condition.is_about_loss() && !known.is_empty() {
+            reason.next = damage::remedy(seen, &known);
+            for volume in known.iter().filter(|volume| volume.has_lost_blocks()).take(MAX_NAMED) {
+                reason.text +=
+                    &format!("; {} has lost {}", label(volume), damage::describe_losses(volume));
+            }
+        }
+        if volumes.len() == 1 {
+            reason.next = reason.next.replace("VOLUME", &names);
+        }
+        Self { volumes, ..reason }
     }
 
     pub(crate) fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
@@ -131,36 +153,7 @@ pub fn assess(seen: &Observation) -> Verdict {
     reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
     reasons.extend(of_stalled_jobs(&seen.cluster.stalled_jobs));
     for (condition, volumes) in of_volumes(seen) {
-        let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
-        let names = abridged(names);
-        let mut reason = Reason::new(condition, format!("{}: {names}", condition.cause().symptom));
-        if volumes.len() == 1 {
-            reason.next = reason.next.replace("VOLUME", &names);
-        }
-        let deleted = seen.cluster.deleted_volumes.iter();
-        let deleted: Vec<&str> =
-            deleted.filter(|volume| volumes.contains(&volume.volume_id)).map(label).collect();
-        if condition == Condition::BlocksLost && deleted.len() == volumes.len() {
-            DELETE_SNAPSHOTS.clone_into(&mut reason.next);
-        }
-        if !deleted.is_empty() {
-            reason.text +=
-                &format!("; only snapshots are left of {}", abridged(deleted.into_iter()));
-        }
-        if condition == Condition::BlocksLost {
-            let listed = volumes
-                .iter()
-                .filter_map(|id| seen.volume(id))
-                .filter(|volume| !volume.lost.is_empty());
-            for volume in listed.take(MAX_NAMED) {
-                reason.text += &format!(
-                    "; {} has lost {}",
-                    label(volume),
-                    damage::describe_lost(&volume.lost)
-                );
-            }
-        }
-        reasons.push(Reason { volumes, ..reason });
+        reasons.push(Reason::of_volumes(seen, condition, volumes));
     }
     reasons.sort_by_key(|reason| reason.condition);
     Verdict { health: reasons.first().map_or(Health::Healthy, |reason| reason.health), reasons }
@@ -233,7 +226,12 @@ fn is_removable(seen: &Observation, node: &Node) -> bool {
         let is_elsewhere = volume.replicas.iter().any(|replica| {
             replica.status() == ReplicaStatus::InSync && seen.report(replica.node).is_some()
         });
-        is_here && !is_elsewhere && volume.state() != VolumeState::Deleting
+        let has_former_member = volume
+            .replicas
+            .iter()
+            .any(|replica| replica.former_member && replica.node == node.node);
+        let is_needed = is_here && !is_elsewhere || has_former_member && volume.has_lost_blocks();
+        is_needed && volume.state() != VolumeState::Deleting
     };
     seen.leader_error.is_none() && !seen.cluster.volumes.iter().any(needs_node)
 }
@@ -488,8 +486,10 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
         if volume.replicas_differ {
             note(Some(Condition::ReplicasDiffer), &volume.volume_id);
         }
-        if !volume.lost.is_empty() {
-            note(Some(Condition::BlocksLost), &volume.volume_id);
+        if volume.has_lost_blocks() {
+            note(Some(damage::loss_condition(volume)), &volume.volume_id);
+        } else if volume.loss_suspected {
+            note(Some(Condition::LossSuspected), &volume.volume_id);
         }
         if damage::is_unverified(seen, volume) {
             note(Some(Condition::BlocksUnverified), &volume.volume_id);
@@ -500,7 +500,7 @@ fn of_volumes(seen: &Observation) -> BTreeMap<Condition, Vec<String>> {
     }
     for report in seen.reports.values().flatten() {
         for attachment in &report.attachments {
-            note(of_attachment(attachment), &attachment.volume_id);
+            note(of_attachment(seen, attachment), &attachment.volume_id);
         }
         for mount in &report.dead_mounts {
             note(Some(Condition::DeadMount), &mount.volume_id);
@@ -540,9 +540,10 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
 
 /// Ignores whether the attachment has failed. A failed one may be left over from a completed
 /// failover, which only the leader knows.
-fn of_attachment(attachment: &Attachment) -> Option<Condition> {
+fn of_attachment(seen: &Observation, attachment: &Attachment) -> Option<Condition> {
     if attachment.unrepairable_blocks > 0 {
-        Some(Condition::BlocksLost)
+        let volume = seen.volume(&attachment.volume_id);
+        Some(volume.map_or(Condition::BlocksLost, damage::loss_condition))
     } else if attachment.differing_blocks > 0 {
         Some(Condition::ReplicasDiffer)
     } else if attachment.waiting_writes > 0 {

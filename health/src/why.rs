@@ -6,6 +6,7 @@
 
 mod backups;
 mod failover;
+mod losses;
 mod pending;
 #[cfg(test)]
 mod tests;
@@ -64,11 +65,19 @@ pub struct Finding {
     pub cause: &'static str,
     /// What to do.
     pub next: String,
+    /// The id of the volume whose lost blocks this is about, so that a caller can look for their files.
+    #[serde(skip)]
+    pub damaged_volume: Option<String>,
 }
 
 impl Finding {
     fn new(line: Cause, facts: impl Into<String>) -> Self {
-        Self { facts: facts.into(), cause: line.cause, next: line.next.to_owned() }
+        Self {
+            facts: facts.into(),
+            cause: line.cause,
+            next: line.next.to_owned(),
+            damaged_volume: None,
+        }
     }
 
     fn of_reason(reason: &Reason) -> Self {
@@ -182,6 +191,9 @@ impl Case<'_> {
                 Answer { subject: format!("node {name}"), finding: self.node(name) },
             ));
         }
+        if found.is_empty() && requested("volume") {
+            found.extend(self.damaged_snapshots(name));
+        }
         found
     }
 
@@ -292,6 +304,9 @@ impl Case<'_> {
             && let Some(finding) = self.notices(|_, id| id == volume.volume_id)
         {
             return Some(finding.causing("it has no server"));
+        }
+        if self.condition(volume).is_some_and(Condition::is_about_loss) {
+            return Some(self.loss(volume));
         }
         let line = match (self.condition(volume), volume.state()) {
             (Some(condition), _) if condition.health() == Health::InDanger => condition.cause(),

@@ -70,6 +70,19 @@ pub mod control {
             self.share.as_ref().map_or(&[], |share| &share.clients)
         }
 
+        /// Whether the volume or a snapshot of it is known to have lost blocks that were not accepted.
+        #[must_use]
+        pub fn has_lost_blocks(&self) -> bool {
+            !self.lost.is_empty() || self.lost_unlisted
+        }
+
+        /// Whether all its lost blocks are listed and in snapshots, so that its current contents are intact.
+        #[must_use]
+        pub fn has_lost_only_in_snapshots(&self) -> bool {
+            let is_complete = !self.lost.is_empty() && !self.lost_unlisted;
+            is_complete && self.lost.iter().all(|run| !run.snapshot_id.is_empty())
+        }
+
         /// Whether `node` is in the volume's allowed topology.
         #[must_use]
         pub fn allows(&self, node: &Node) -> bool {

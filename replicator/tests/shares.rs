@@ -64,7 +64,7 @@ async fn client_takes_over_from_a_dead_server_past_a_client_without_csi_node() {
     let sync = async {
         let request = timeout(HANG_TIMEOUT, requests.message()).await.unwrap().unwrap().unwrap();
         assert!(request.share_client && request.volume_id == id);
-        let result = SyncResult { request_id: request.request_id, error: String::new() };
+        let result = SyncResult { request_id: request.request_id, ..Default::default() };
         results.send(result).await.unwrap();
     };
     let (snapshot, ()) = tokio::join!(two.create_snapshot("s", &id), sync);

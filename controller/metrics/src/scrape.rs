@@ -67,6 +67,7 @@ impl Scrape {
         if self.has_leader {
             cluster::write(&mut text, &self.cluster);
             volumes::write_state(&mut text, &labelled);
+            volumes::write_lost(&mut text, &labelled, &self.cluster.deleted_volumes);
         }
         nodes::write(&mut text, &self.cluster.nodes, &self.answers);
         volumes::write_counted(&mut text, &labelled, &self.answers);

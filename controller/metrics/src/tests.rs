@@ -160,3 +160,15 @@ fn the_document_names_every_metric_and_no_other() {
         assert!(document.contains(&format!("`{step}`")), "{step}");
     }
 }
+
+#[test]
+fn lost_bytes_cover_unlisted_losses_and_the_snapshots_of_a_deleted_volume() {
+    let mut scrape = scrape("v", &[]);
+    let cluster = Arc::make_mut(&mut scrape.cluster);
+    let lost = vec![client::api::LostBlocks { blocks: 2, ..Default::default() }];
+    let deleted = Volume { volume_id: "id".into(), lost, ..cluster.volumes[0].clone() };
+    cluster.deleted_volumes.push(deleted);
+    cluster.volumes[0].lost_unlisted = true;
+    let expected = [r#"{volume="v"} 4096"#, r#"{volume="v",deleted_volume_id="id"} 8192"#];
+    assert_eq!(lines(&scrape.render(&[]), "volume_lost_bytes"), expected);
+}

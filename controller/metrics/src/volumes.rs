@@ -44,10 +44,6 @@ pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
     text.each("volume_replicas_in_sync", help, volumes, |volume| health::in_sync(volume));
     let help = "Whether all I/O fails until the volume is attached again.";
     text.each("volume_failed", help, volumes, |volume| u8::from(volume.failed));
-    let help = "Bytes of the volume and its snapshots that no replica can read; a lower bound.";
-    text.each("volume_lost_bytes", help, volumes, |volume| {
-        volume.lost.iter().map(|run| f64::from(run.blocks) * BLOCK).sum::<f64>()
-    });
     let help = "When the snapshot of the last good backup was taken; 0 if there is none.";
     text.each("volume_last_backup_timestamp_seconds", help, volumes, |volume| {
         volume.backup_unix_ms / 1000
@@ -63,6 +59,22 @@ pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
     let help = "Whether clients of the shared volume are waiting for a server.";
     text.each("volume_share_unserved", help, &shared, |volume| {
         u8::from(health::shares::lacks_server(volume))
+    });
+}
+
+/// Writes the lost bytes of `volumes`, and of those `deleted` volumes whose snapshots have any.
+pub fn write_lost(text: &mut Text, volumes: &[(Labels, &Volume)], deleted: &[Volume]) {
+    let mut rows = volumes.to_vec();
+    for (labels, volume) in labelled(deleted) {
+        if volume.has_lost_blocks() {
+            // Another volume may have the same name.
+            rows.push((labels.and("deleted_volume_id", &volume.volume_id), volume));
+        }
+    }
+    let help = "Bytes of the volume and its snapshots that no replica can read; a lower bound.";
+    text.each("volume_lost_bytes", help, &rows, |volume| {
+        let listed: f64 = volume.lost.iter().map(|run| f64::from(run.blocks)).sum();
+        listed.max(u8::from(volume.lost_unlisted).into()) * BLOCK
     });
 }
 

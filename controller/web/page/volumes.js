@@ -89,7 +89,8 @@ export function snapshots(state, all) {
       h("td.name", volumeLink(state, one.volume_id, "deleted"), h("small", bytes(one.size_bytes))),
       h("td.quiet", time(one.created_unix_ms)),
       spaceCells(state, one.snapshot_id),
-      h("td.state", !one.ready ? "creating" : one.degraded ? "ready, degraded" : "ready", h("small", `on ${one.nodes.join(", ")}`))));
+      h("td.state", !one.ready ? "creating" : one.degraded ? "ready, degraded" : "ready",
+        one.lost_blocks > 0 && h("small.error", `${count(one.lost_blocks, "block")} lost`), h("small", `on ${one.nodes.join(", ")}`))));
   return [table(["Snapshot", "Volume", "Time", ...spaceHeads(), "State"], rows), more(state, all)];
 }
 

@@ -132,7 +132,7 @@ impl FakeControl {
     pub async fn request_sync(&self, volume: &str) -> String {
         self.arrived("SyncFilesystems", 1).await;
         let (orders, mut results) = self.state().listener.take().unwrap();
-        let request = SyncRequest { request_id: 7, volume_id: volume.into(), share_client: false };
+        let request = SyncRequest { request_id: 7, volume_id: volume.into(), ..Default::default() };
         orders.send(Ok(request)).await.unwrap();
         let result = results.message().await.unwrap().unwrap();
         assert_eq!(result.request_id, 7);

@@ -179,6 +179,8 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         (|s| report(s, 1).attachments[0].waiting_writes = 1, InDanger, "waiting for free space"),
         (|s| share(s).server_address.clear(), InDanger, "has no server: shop/data-pg-0"),
         (|s| share(s).clients[0].down = true, InDanger, "has no server"),
+        (|s| s.cluster.volumes[0].lost_unlisted = true, InDanger, "not listed yet"),
+        (|s| s.cluster.volumes[0].loss_suspected = true, Degraded, "may be lost"),
         (|s| s.cluster.volumes[0].replicas_differ = true, InDanger, "differ"),
         (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
         (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
@@ -236,7 +238,7 @@ fn snapshots_of_a_deleted_volume_are_assessed_too() {
     let conditions: Vec<Condition> = reasons.iter().map(|reason| reason.condition).collect();
     assert_eq!(conditions, [Condition::BlocksLost, Condition::UnderReplicated]);
     assert!(reasons[0].text.contains("at byte 4096 of snapshot monday"), "{}", reasons[0].text);
-    assert_eq!(reasons[0].next, DELETE_SNAPSHOTS);
+    assert_eq!(reasons[0].next, damage::DELETE_SNAPSHOTS);
 }
 
 #[test]
@@ -262,4 +264,28 @@ fn down_client_of_a_share_awaits_its_failover() {
     let verdict = assess(&seen);
     assert_eq!(verdict.health, Health::Degraded);
     assert!(verdict.reasons.iter().any(|reason| reason.condition == Condition::PodsNotMoved));
+}
+
+#[test]
+fn blocks_are_not_called_lost_while_a_former_member_may_have_them() {
+    type Damage = fn(&mut Observation);
+    let recorded: Damage = |seen| seen.cluster.volumes[0].lost.push(Default::default());
+    let counted_too: Damage = |seen| report(seen, 1).attachments[0].unrepairable_blocks = 1;
+    let mut seen = healthy();
+    take_down(&mut seen, 2);
+    let away = &mut seen.cluster.volumes[0].replicas[1];
+    away.in_sync = false;
+    away.former_member = true;
+    for damage in [recorded, counted_too] {
+        damage(&mut seen);
+        let reasons = assess(&seen).reasons;
+        assert_eq!(reasons[0].condition, Condition::BlocksUnreadable);
+        assert!(reasons[0].next.starts_with("First bring back the replica on n2,"), "{reasons:?}");
+        for reason in &reasons {
+            assert!(!reason.text.contains("every replica"), "{reason:?}");
+            assert!(!reason.next.contains("node remove"), "{reason:?}");
+        }
+        let answer = crate::why::why(&seen, &Default::default(), "pvc-1").expect("it exists");
+        assert_eq!(answer.finding.expect("it has a problem").next, reasons[0].next);
+    }
 }

@@ -494,3 +494,22 @@ fn only_a_third_node_waits_for_a_migratable_volume() {
     let subject = why(&seen, &shop(), "data-pg-0").unwrap().subject;
     assert!(subject.contains("migrating from n1 to n4"), "{subject}");
 }
+
+#[test]
+fn lost_blocks_are_explained_for_a_volume_its_snapshot_and_a_deleted_volume() {
+    let mut seen = healthy();
+    seen.cluster.volumes[0].lost.push(client::api::LostBlocks {
+        snapshot_id: "id".into(),
+        snapshot_name: "monday".into(),
+        offset: 4096,
+        blocks: 1,
+    });
+    for remedy in ["accept-loss shop/data-pg-0", "then delete the snapshots"] {
+        for name in ["pvc-1", "shop/data-pg-0", "monday"] {
+            let finding = why(&seen, &Fixture::default(), name).unwrap().finding.unwrap();
+            assert!(finding.facts.ends_with("at byte 4096 of snapshot monday"), "{finding:?}");
+            assert!(finding.next.contains(remedy), "{finding:?}");
+        }
+        seen.cluster.deleted_volumes.append(&mut seen.cluster.volumes);
+    }
+}

@@ -60,6 +60,7 @@ macro_rules! call {
     }};
 }
 
+mod losses;
 mod migrations;
 mod pools;
 mod salvage;

@@ -121,6 +121,7 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
                 leaving: replica.leaving,
                 pool_id: replica.pool.to_string(),
                 control_address: control_address(state, replica.node),
+                former_member: volume.former_members().any(|former| former == replica),
             })
             .collect(),
         attached_node: attached.unwrap_or_default().0,
@@ -152,6 +153,8 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         group_exclusive: volume.constraints.exclusive,
         placement: if volume.pinned { "local" } else { "" }.to_owned(),
         lost: state.lost_blocks(volume).map(|run| lost_blocks(state, run)).collect(),
+        lost_unlisted: !volume.losses.unlisted.is_empty() && state.has_lost_blocks(volume),
+        loss_suspected: !volume.losses.suspected.is_empty() && volume.is_replicated(),
         replicas_differ: volume.losses.replicas_differ,
         share: share(state, volume),
         migratable: volume.migratable,
@@ -191,6 +194,7 @@ pub(crate) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
         group_id: snapshot.group.as_ref().map(|group| group.id.to_string()).unwrap_or_default(),
         group_name: snapshot.group.as_ref().map(|group| group.name.clone()).unwrap_or_default(),
         degraded: state.volumes.get(&snapshot.volume).is_some_and(|volume| degraded(state, volume)),
+        lost_blocks: lost_in_snapshot(state, snapshot),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
         requested_bytes: snapshot.requested_size,
@@ -205,6 +209,18 @@ pub(crate) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
             .collect(),
         fs_type: snapshot.fs_type.map(|fs_type| fs_type.to_string()).unwrap_or_default(),
     }
+}
+
+/// The number of listed lost blocks of `snapshot`.
+fn lost_in_snapshot(state: &State, snapshot: &Snapshot) -> u64 {
+    let Some(volume) = state.volumes.get(&snapshot.volume) else { return 0 };
+    let own = state.lost_blocks(volume).filter(|run| run.snapshot == Some(snapshot.snapshot));
+    own.map(|run| u64::from(run.blocks)).sum()
+}
+
+pub(crate) fn byte_spans(ranges: &metadata::ByteRanges) -> Vec<api::ByteSpan> {
+    let spans = ranges.iter();
+    spans.map(|span| api::ByteSpan { offset: span.start, bytes: span.end - span.start }).collect()
 }
 
 /// A pool of `node`, without its usage.

@@ -139,6 +139,8 @@ pub enum DataEvent {
     },
     /// See [`engine::Output::Checked`].
     Checked { volume: VolumeId, region: u32, lost: Vec<types::LostBlocks> },
+    /// See [`engine::Output::SourceDamaged`].
+    SourceDamaged { volume: VolumeId, region: u32 },
     /// The scrub found 64 KiB blocks in which in-sync replicas differ although each can be read.
     ReplicasDiffer { volume: VolumeId, blocks: u64 },
     /// A connection to a kernel device ended unexpectedly.

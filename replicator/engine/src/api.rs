@@ -309,6 +309,8 @@ pub enum Output {
         /// All its blocks that no in-sync replica can read.
         lost: Vec<LostBlocks>,
     },
+    /// The source of a resync could not read part of a region. The engine may end before it has checked it.
+    SourceDamaged { region: u32 },
     /// Blocks differ between in-sync replicas, and cannot be repaired.
     ReplicasDiffer {
         /// The number of 64 KiB blocks.

@@ -483,7 +483,7 @@ pub enum Command {
     },
     /// Sets [`crate::Losses::replicas_differ`].
     RecordComparison { volume: VolumeId, replicas_differ: bool },
-    /// Stops reporting the lost blocks of these snapshots of the volume.
+    /// Stops reporting the recorded lost blocks of these snapshots of the volume.
     AcceptLoss { volume: VolumeId, snapshots: BTreeSet<SnapshotId> },
 
     /// Makes `node` a client of the volume, in place of its previous session (R35). `session` must
@@ -505,6 +505,10 @@ pub enum Command {
     EndMigration { volume: VolumeId, node: NodeId, id: EngineInstance },
     /// Ends the migration to `target`, which must be down and must not have attached the volume.
     AbortMigration { volume: VolumeId, target: NodeId },
+
+    /// Updates [`Volume::losses`], and has the volume's relatives check the blocks that are newly lost.
+    /// It replaces [`Self::RecordLoss`].
+    ReportLoss { volume: VolumeId, report: crate::LossReport },
 }
 
 impl Command {
@@ -530,6 +534,7 @@ impl Command {
             Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
                 ClusterVersion::INTEGRITY
             }
+            Self::ReportLoss { .. } => ClusterVersion::LAST_COPY,
             _ => ClusterVersion::FIRST,
         }
     }

@@ -38,6 +38,10 @@ pub enum VolumeKey {
     /// Volumes of which this node is a client or the server.
     SharedWith(NodeId),
     Migrating,
+    /// Volumes with this [`Volume::origin`].
+    Origin(VolumeId),
+    /// Volumes with anything in [`Volume::losses`].
+    Damaged,
 }
 
 /// Selects snapshots in [`crate::Table::find`].
@@ -140,6 +144,10 @@ impl Record for Volume {
         }
         if self.migration.is_some() {
             keys.push(VolumeKey::Migrating);
+        }
+        keys.extend(self.origin.map(VolumeKey::Origin));
+        if !self.losses.is_empty() {
+            keys.push(VolumeKey::Damaged);
         }
         if self.share.is_in_use() {
             keys.push(VolumeKey::Shared);

@@ -9,6 +9,7 @@
 
 mod apply;
 mod backup;
+mod byte_ranges;
 mod catalog;
 mod codec;
 mod command;
@@ -35,6 +36,7 @@ mod words;
 
 pub use apply::{Applied, Changed, orphaned_by_salvage};
 pub use backup::{BackupTimes, Restore};
+pub use byte_ranges::ByteRanges;
 pub use catalog::{Amendment, Catalog, CatalogEntry};
 pub use codec::{CodecError, decode, encode};
 pub use command::{Adoption, Command, FoundReplica, NewReplica};
@@ -50,7 +52,7 @@ pub use group::{GroupSnapshot, MAX_GROUP_MEMBERS};
 pub use history::{Changes, History};
 pub use index::{SnapshotKey, VolumeKey, stateful_set};
 pub use key::WrappedKey;
-pub use loss::Losses;
+pub use loss::{LossReport, Losses};
 pub use migration::Migration;
 pub use node::{Location, MAX_POOLS, Node, NodeInfo, NodeStatus, PoolInfo};
 pub use outcome::{Done, NotGrown, Outcome, Refused};

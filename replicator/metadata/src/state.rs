@@ -88,6 +88,12 @@ impl Replica {
     pub const fn location(&self) -> Location {
         Location { node: self.node, pool: self.pool }
     }
+
+    /// Whether it has never been in sync.
+    #[must_use]
+    pub fn is_new(&self) -> bool {
+        self.sealed == Epoch(0) && self.left.is_none()
+    }
 }
 
 /// The log entry with which a replica left the ISR.
@@ -298,6 +304,9 @@ pub struct Volume {
     pub migratable: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migration: Option<Migration>,
+    /// The first volume of the line that it was cloned or restored from. That volume may no longer exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<VolumeId>,
 }
 
 /// The return of a volume to one of its snapshots.
@@ -311,6 +320,11 @@ pub struct Revert {
 }
 
 impl Volume {
+    /// The same for all volumes that may share blocks.
+    pub(crate) fn family(&self) -> VolumeId {
+        self.origin.unwrap_or(self.volume)
+    }
+
     /// The attached node, unless the attachment is internal.
     #[must_use]
     pub fn user(&self) -> Option<NodeId> {

@@ -142,8 +142,13 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
             if is_first { None } else { late_unless_attached(volume) }
         }
         // A node with a replica finds lost blocks when it serves a backup.
-        Command::RecordLoss { volume, .. } if has_data_of(state, proposer, *volume) => None,
+        Command::RecordLoss { volume, .. } | Command::ReportLoss { volume, .. }
+            if has_data_of(state, proposer, *volume) =>
+        {
+            None
+        }
         Command::RecordLoss { volume, .. }
+        | Command::ReportLoss { volume, .. }
         | Command::RecordComparison { volume, .. }
         | Command::AcceptLoss { volume, .. } => late_unless_attached(volume),
         Command::RecordFailover {

@@ -35,7 +35,7 @@ groups:
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_lost_bytes) > 0
     labels: {severity: critical}
     annotations:
-      summary: Volume {{ $labels.volume }} has blocks that are damaged on every replica.
+      summary: Volume {{ $labels.volume }} has blocks that are damaged on every in-sync replica.
       description: Reads of these blocks fail. `holdfast why` lists them. Restore them from a backup, or accept the loss.
   - alert: HoldfastVolumeReplicasDiffer
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_differing_bytes_total) > 0

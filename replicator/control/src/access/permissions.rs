@@ -188,6 +188,7 @@ mod tests {
             ("--x--x-----", "Control", "FenceVolume RecordFailover RemoveNode"),
             ("--x--------", "Control", "ReplaceDisk ChangeKey CompareReplicas AnyFutureCall"),
             ("--x--------", "Salvage", "PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
+            ("--x--------", "Losses", "LocateLoss"),
             ("--x--------", "Recovery", "RecoverCluster"),
             ("--x--------", "Pools", "AddPool RemovePool"),
             ("--x--------", "Transfer", "ExportImage ImportImage"),

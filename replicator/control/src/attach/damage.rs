@@ -6,8 +6,10 @@ use client::api::{EventKind, Notice};
 use core::ops::Range;
 use core::time::Duration;
 use data::DataEvent;
-use metadata::{ClusterVersion, Command, Losses};
-use types::{ErrorCode, LostBlocks, VolumeId};
+use engine::CompareResult;
+use metadata::{ByteRanges, ClusterVersion, Command, LossReport, Losses, State, Volume};
+use policy::authorization::has_data_of;
+use types::{ErrorCode, LostBlocks, REGION, VolumeId};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -38,8 +40,6 @@ fn warning(volume: VolumeId, reason: &str, message: &str) -> Notice {
 
 /// Reports the `lost` blocks of a volume, unless they are known. They are all that the volume and its
 /// snapshots have lost within the bytes `checked`, which may be none.
-///
-/// A report that cannot be committed is dropped. The blocks are found again when they are next read.
 pub(crate) async fn record_loss(
     node: &Node,
     volume: VolumeId,
@@ -48,45 +48,94 @@ pub(crate) async fn record_loss(
 ) {
     let state = node.meta.state();
     let Some(record) = state.volumes.get(&volume) else { return };
-    let losses = state.losses_after(record, &checked, lost);
-    if losses == state.losses_after(record, &(0..0), &[]) {
+    let mut report = LossReport::new(checked.clone(), lost);
+    // A comparison lists no more than this, and its regions complete in any order.
+    if lost.len() >= CompareResult::MAX_LISTED {
+        report.unlisted = report.checked.clone();
+    }
+    let losses = state.losses_after(record, &report);
+    if losses == state.losses_after(record, &LossReport::default()) {
         return;
     }
+    announce(node, &state, record, &losses);
 
+    // The command has only the entries that the record will keep.
+    let (listed, mut others): (Vec<LostBlocks>, Vec<LostBlocks>) =
+        lost.iter().partition(|run| losses.blocks.contains(run));
+    if state.version >= ClusterVersion::LAST_COPY {
+        others.retain(|run| !losses.is_accepted(run));
+        let unlisted = report.unlisted.with(&ByteRanges::of(&others));
+        report.unlisted = unlisted.coarsened(Losses::MAX_LISTED);
+        report_loss(node, volume, LossReport { lost: listed, ..report }).await;
+    } else if state.version >= ClusterVersion::INTEGRITY {
+        let command = Command::RecordLoss {
+            volume,
+            checked_from: checked.start,
+            checked_to: checked.end,
+            lost: listed,
+        };
+        if let Err(error) = node.proposer.propose(command, COMMAND_TIMEOUT).await {
+            tracing::warn!(%volume, %error, "cannot record the lost blocks");
+        }
+    }
+}
+
+/// Raises an event and a notice if `losses` has entries that `record` lacks.
+fn announce(node: &Node, state: &State, record: &Volume, losses: &Losses) {
     let mut new =
         losses.blocks.difference(&record.losses.blocks).filter(|run| !losses.is_accepted(run));
-    if let Some(first) = new.next() {
-        let place = match first.snapshot.and_then(|snapshot| state.snapshots.get(&snapshot)) {
-            Some(snapshot) => format!("snapshot {}", snapshot.name),
-            None => "the volume".to_owned(),
-        };
-        let message = format!(
-            "no replica can read {} blocks of 4 KiB at byte {} of {place}; {} further places were found with it",
-            first.blocks,
-            first.offset,
-            new.count()
-        );
-        node.events.local(EventKind::BlocksLost, Some(volume), Some(record.epoch), &message);
-        node.events.report(warning(
-            volume,
-            "BlocksLost",
-            "Some blocks are unreadable or corrupt on every replica, and reading them returns an I/O error. \
-             `holdfast why` lists them",
-        ));
-    }
-    if state.version < ClusterVersion::INTEGRITY {
-        return;
-    }
-
-    let listed = lost.iter().filter(|run| losses.blocks.contains(run)).take(Losses::MAX_LISTED);
-    let command = Command::RecordLoss {
-        volume,
-        checked_from: checked.start,
-        checked_to: checked.end,
-        lost: listed.copied().collect(),
+    let Some(first) = new.next() else { return };
+    let volume = record.volume;
+    let place = match first.snapshot.and_then(|snapshot| state.snapshots.get(&snapshot)) {
+        Some(snapshot) => format!("snapshot {}", snapshot.name),
+        None => "the volume".to_owned(),
     };
+    let message = format!(
+        "no in-sync replica can read {} blocks of 4 KiB at byte {} of {place}; {} further places were found with it",
+        first.blocks,
+        first.offset,
+        new.count()
+    );
+    node.events.local(EventKind::BlocksLost, Some(volume), Some(record.epoch), &message);
+    node.events.report(warning(
+        volume,
+        "BlocksLost",
+        "Some blocks are unreadable or corrupt on every in-sync replica, and reading them returns an I/O \
+         error. `holdfast why` lists them",
+    ));
+}
+
+/// Has `region` checked even if the present engine ends first.
+pub(super) async fn record_suspicion(node: &Node, volume: VolumeId, region: u32) {
+    let state = node.meta.state();
+    let start = u64::from(region) * REGION;
+    let is_new = state.volumes.get(&volume).is_some_and(|record| {
+        let is_listed = state.lost_blocks(record).any(|run| run.offset / REGION == start / REGION);
+        !is_listed && !record.losses.suspected.contains(start)
+    });
+    if is_new && state.version >= ClusterVersion::LAST_COPY {
+        let suspected = ByteRanges::from(start..start + REGION);
+        report_loss(node, volume, LossReport { suspected, ..LossReport::default() }).await;
+    }
+}
+
+/// Commits `report`, or else leaves its losses to [`record_again`].
+async fn report_loss(node: &Node, volume: VolumeId, report: LossReport) {
+    let lost = ByteRanges::of(&report.lost).with(&report.unlisted);
+    let command = Command::ReportLoss { volume, report };
     if let Err(error) = node.proposer.propose(command, COMMAND_TIMEOUT).await {
-        tracing::warn!(%volume, %error, "cannot record the lost blocks");
+        tracing::warn!(%volume, %error, "cannot record the lost blocks yet");
+        node.unrecorded_losses.add(volume, &lost);
+    }
+}
+
+/// Reports the losses that could not be recorded. Their entries may be outdated by now, so they are
+/// reported as unlisted, and checked again.
+pub(super) async fn record_again(node: &Node) {
+    for (volume, unlisted) in node.unrecorded_losses.take() {
+        if !unlisted.is_empty() && has_data_of(&node.meta.state(), node.config.node, volume) {
+            report_loss(node, volume, LossReport { unlisted, ..LossReport::default() }).await;
+        }
     }
 }
 

@@ -72,6 +72,11 @@ pub(crate) async fn follow_data_events(
                     async move { damage::record_loss(&node, volume, checked, &lost).await },
                 );
             }
+            DataEvent::SourceDamaged { volume, region } => {
+                runtime::spawn(
+                    async move { damage::record_suspicion(&node, volume, region).await },
+                );
+            }
             DataEvent::ReplicasDiffer { volume, blocks } => {
                 runtime::spawn(
                     async move { damage::record_comparison(&node, volume, blocks).await },

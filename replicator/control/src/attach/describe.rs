@@ -29,7 +29,9 @@ pub(crate) async fn describe(attacher: &Attacher, volume: VolumeId) -> Option<ap
     let scrub = status.as_ref().map(|status| status.scrub).unwrap_or_default();
     let waiting = status.as_ref().and_then(|status| status.waiting.as_ref());
     let state = attacher.node.meta.state();
-    let migration = state.volumes.get(&volume).and_then(|record| record.migration);
+    let record = state.volumes.get(&volume);
+    let migration = record.and_then(|record| record.migration);
+    let lost = record.into_iter().flat_map(|record| state.lost_blocks(record));
     let here = attacher.node.config.node;
     let full = waiting.iter().flat_map(|waiting| &waiting.replicas);
     Some(api::Attachment {
@@ -61,5 +63,9 @@ pub(crate) async fn describe(attacher: &Attacher, volume: VolumeId) -> Option<ap
         differing_blocks: scrub.different,
         scrubbed_unix_seconds: scrub.finished.map_or(0, convert::unix_seconds),
         unrepairable_blocks: status.as_ref().map_or(0, |status| status.unrepairable),
+        lost: lost.map(|run| convert::lost_blocks(&state, run)).collect(),
+        lost_unlisted: record
+            .map(|record| convert::byte_spans(&record.losses.unlisted))
+            .unwrap_or_default(),
     })
 }

@@ -1,9 +1,9 @@
-//! Asks csi-node, which mounts this node's filesystems, to sync them before a snapshot and to
-//! finish running syncs before shutdown. If csi-node does not respond in time, the daemon proceeds
-//! anyway.
+//! Asks csi-node, which mounts this node's filesystems, to sync them before a snapshot, to locate
+//! lost blocks in them, and to finish running syncs before shutdown. If csi-node does not
+//! respond in time, the daemon proceeds anyway.
 
 use crate::events::Events;
-use client::api::{Notice, SyncRequest, SyncResult};
+use client::api::{ByteSpan, LocateLossResponse, Notice, SyncRequest, SyncResult};
 use core::time::Duration;
 use runtime::timeout;
 use std::collections::BTreeMap;
@@ -21,6 +21,9 @@ const CLIENT_SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long shutdown waits for running syncs: half of the pod's termination grace period.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// How long csi-node may take to locate lost blocks.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Queue length for requests to csi-node. All members of a group snapshot ask at once.
 const REQUEST_QUEUE: usize = 2 * metadata::MAX_GROUP_MEMBERS;
@@ -50,7 +53,7 @@ impl Filesystems {
     }
 
     /// Sends `message` with a new request id, and waits for its result.
-    async fn request(&self, message: SyncRequest, limit: Duration) -> Result<(), String> {
+    async fn request(&self, message: SyncRequest, limit: Duration) -> Result<SyncResult, String> {
         let (answer, answered) = oneshot::channel();
         let request = {
             let mut state = self.state();
@@ -70,7 +73,7 @@ impl Filesystems {
             listener.waiting.remove(&request);
         }
         match result {
-            Ok(Ok(SyncResult { error, .. })) if error.is_empty() => Ok(()),
+            Ok(Ok(result)) if result.error.is_empty() => Ok(result),
             Ok(Ok(SyncResult { error, .. })) => Err(error),
             Ok(Err(_)) => Err("csi-node disconnected".to_owned()),
             Err(_) => Err(format!("not done after {} s", limit.as_secs())),
@@ -105,7 +108,18 @@ impl Filesystems {
     pub(super) async fn sync_share_mount(&self, volume: VolumeId) -> Result<(), String> {
         let volume_id = volume.to_string();
         let request = SyncRequest { volume_id, share_client: true, ..SyncRequest::default() };
-        self.request(request, CLIENT_SYNC_TIMEOUT).await
+        self.request(request, CLIENT_SYNC_TIMEOUT).await.map(drop)
+    }
+
+    /// Asks what the filesystem on `volume` uses the bytes `locate` for. The error is a clause.
+    pub(super) async fn locate(
+        &self,
+        volume: VolumeId,
+        locate: Vec<ByteSpan>,
+    ) -> Result<LocateLossResponse, String> {
+        let request = SyncRequest { volume_id: volume.to_string(), locate, ..Default::default() };
+        let result = self.request(request, LOCATE_TIMEOUT).await?;
+        result.located.ok_or_else(|| "csi-node is of an older release".to_owned())
     }
 
     /// Makes this caller the one that receives requests.

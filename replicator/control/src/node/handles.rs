@@ -2,6 +2,7 @@
 
 use super::addresses::Addresses;
 use super::propose::Proposer;
+use super::unrecorded::UnrecordedLosses;
 use crate::config::Config;
 use crate::events::Events;
 use crate::raft::MetaHandle;
@@ -28,6 +29,7 @@ pub struct Node {
     pub proposer: Proposer,
     pub events: Events,
     pub addresses: Addresses,
+    pub(crate) unrecorded_losses: UnrecordedLosses,
     network: Option<Arc<dyn Network>>,
     restarting: AtomicBool,
 }
@@ -48,6 +50,7 @@ impl Node {
             proposer: Proposer::new(config.node, client, meta.clone(), config.peers.clone()),
             events,
             addresses: Addresses::new(&config),
+            unrecorded_losses: UnrecordedLosses::default(),
             restarting: AtomicBool::new(false),
             config,
             credentials,

@@ -6,6 +6,7 @@ mod addresses;
 mod handles;
 mod names;
 mod propose;
+mod unrecorded;
 
 pub use handles::Node;
 pub(crate) use handles::new_replica;

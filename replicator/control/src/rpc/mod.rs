@@ -13,6 +13,7 @@ pub(crate) use handles::{Diagnose, Handles};
 
 use crate::access::Allowed;
 use client::api::control_server::ControlServer;
+use client::api::losses_server::LossesServer;
 use client::api::migrations_server::MigrationsServer;
 use client::api::peer_server::PeerServer;
 use client::api::pools_server::PoolsServer;
@@ -35,6 +36,7 @@ pub(crate) fn routes(handles: &Handles) -> Routes {
         .max_encoding_message_size(MAX_STATE);
     let transfer = TransferServer::new(service.clone());
     let migrations = MigrationsServer::new(service.clone());
+    let losses = LossesServer::new(service.clone());
     let shares = SharesServer::new(service.clone());
     let snapshots = SnapshotsServer::new(service);
     let peer = PeerServer::new(peer::PeerService(handles.clone()))
@@ -59,6 +61,7 @@ pub(crate) fn routes(handles: &Handles) -> Routes {
         .add_service(Allowed::new(Named::new(snapshots, node.meta.clone()), node))
         .add_service(Allowed::new(Named::new(shares, node.meta.clone()), node))
         .add_service(Allowed::new(Named::new(migrations, node.meta.clone()), node))
+        .add_service(Allowed::new(losses, node))
         .add_service(Allowed::new(transfer, node))
         .add_service(Allowed::new(salvage, node))
         .add_service(Allowed::new(recovery, node))

@@ -473,6 +473,9 @@ impl Volume {
             Output::Checked { region, lost } => {
                 cx.report(DataEvent::Checked { volume, region, lost })
             }
+            Output::SourceDamaged { region } => {
+                cx.report(DataEvent::SourceDamaged { volume, region })
+            }
             Output::ReplicasDiffer { blocks } => {
                 warn!(%volume, %epoch, blocks, "in-sync replicas differ");
                 cx.report(DataEvent::ReplicasDiffer { volume, blocks });

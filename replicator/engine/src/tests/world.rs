@@ -395,6 +395,7 @@ impl World {
                 self.checks += 1;
                 self.lost.insert(region, lost);
             }
+            Output::SourceDamaged { .. } => {}
             Output::ReplicasDiffer { blocks } => self.differing += blocks,
             Output::Snapshot { ticket, result } => self.snapshot_ended(slot, ticket, result),
             Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),

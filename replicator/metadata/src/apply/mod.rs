@@ -11,6 +11,7 @@ mod disk;
 mod failover;
 mod group;
 mod key;
+mod last_copy;
 mod loss;
 mod migration;
 mod node;
@@ -155,8 +156,10 @@ impl Change {
                 self.record_restore(state, *volume, *epoch, *restore)
             }
             Command::RecordLoss { volume, checked_from, checked_to, lost } => {
-                self.record_loss(state, *volume, &(*checked_from..*checked_to), lost)
+                let report = crate::LossReport::new(*checked_from..*checked_to, lost);
+                self.record_loss(state, *volume, &report)
             }
+            Command::ReportLoss { volume, report } => self.record_loss(state, *volume, report),
             Command::RecordComparison { volume, replicas_differ } => {
                 self.record_comparison(state, *volume, *replicas_differ)
             }

@@ -223,6 +223,9 @@ impl Change {
             check_build(node, &registered.ok_or(Refused::NotRegistered { node })?.build, version)?;
         }
         let message = format!("the cluster version was raised from {} to {version}", state.version);
+        if state.version < ClusterVersion::LAST_COPY && version >= ClusterVersion::LAST_COPY {
+            self.upgrade_losses(state);
+        }
         state.version = version;
         self.event(state, EventKind::UpgradeFinalized, None, None, message);
         OK

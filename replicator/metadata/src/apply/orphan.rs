@@ -11,6 +11,7 @@ use crate::outcome::{Outcome, Refused};
 use crate::state::{
     Attachment, Lifecycle, Replica, ReplicaState, Snapshot, SnapshotState, State, Volume,
 };
+use crate::version::ClusterVersion;
 use types::{BootId, IsrVersion, SnapshotId, VolumeId};
 
 impl Adoption {
@@ -98,6 +99,7 @@ impl Adoption {
             share: former.map(|former| former.share.revoked(false)).unwrap_or_default(),
             migratable: false,
             migration: None,
+            origin: None,
         }
     }
 }
@@ -124,6 +126,14 @@ impl Change {
         for snapshot in own {
             let replicas = [replica].into();
             self.restore_snapshot(state, Snapshot { volume, replicas, ..snapshot.clone() });
+        }
+        if let Some(former) = &adoption.former
+            && state.version >= ClusterVersion::LAST_COPY
+        {
+            let losses = state.adopted_losses(find(state, volume)?, former);
+            let record = self.volume(state, volume)?;
+            record.losses = losses;
+            record.origin = Some(former.family()).filter(|origin| *origin != volume);
         }
         OK
     }

@@ -147,6 +147,7 @@ impl Change {
         record.replicas = replicas;
         let message = format!("{} is ready on {} replicas", named(record), record.replicas.len());
         self.event(state, EventKind::SnapshotTaken, about, Some(node), message);
+        self.pass_losses_to_snapshot(state, volume, snapshot);
         OK
     }
 

@@ -241,6 +241,7 @@ impl Change {
             self.put_key(state, volume, key);
         }
         let losses = state.inherited_losses(spec.source);
+        let origin = state.inherited_origin(spec.source);
         self.put_volume(
             state,
             Volume {
@@ -281,6 +282,7 @@ impl Change {
                 share: crate::Share::default(),
                 migratable: false,
                 migration: None,
+                origin,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

@@ -136,6 +136,7 @@ fn event_of(volume: VolumeId, epoch: Epoch, output: Output) -> Option<DataEvent>
         }
         Output::Repaired { replica, blocks } => DataEvent::Repaired { volume, replica, blocks },
         Output::Checked { region, lost } => DataEvent::Checked { volume, region, lost },
+        Output::SourceDamaged { region } => DataEvent::SourceDamaged { volume, region },
         Output::ReplicasDiffer { blocks } => DataEvent::ReplicasDiffer { volume, blocks },
         Output::SpaceWait { waiting } => DataEvent::SpaceWait { volume, epoch, waiting },
         Output::Paused => DataEvent::Paused { volume, epoch },

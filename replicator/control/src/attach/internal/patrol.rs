@@ -1,12 +1,15 @@
 //! Starts the checks that no engine starts by itself (docs/decisions/0091-checks-and-lost-blocks.md). It
 //! scrubs detached volumes, has their unverified blocks checked, and has recorded losses checked again,
-//! because the blocks may have been overwritten, or another replica may have returned.
+//! because the blocks may have been overwritten, or another replica may have returned. It also has the
+//! bytes checked in which losses are suspected or unlisted (docs/decisions/0123-reports-of-lost-blocks.md).
 //!
 //! None of its state is stored. A scrub that is due when the daemon restarts waits for its next turn.
 
 use super::scrub::{OnLoss, compare, while_detached};
+use crate::attach::damage;
 use crate::attach::part::Attacher;
 use crate::pools::statistics;
+use core::ops::Range;
 use core::time::Duration;
 use metadata::{Attachment, State, Volume};
 use runtime::{Instant, sleep};
@@ -18,6 +21,8 @@ use types::{Epoch, REGION, ReplicaId, SnapshotId, VolumeId};
 const INTERVAL: Duration = Duration::from_secs(5);
 /// How often the losses of an attached volume are checked. Reading a bad sector can take seconds.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The most regions of an attached volume that are checked for further losses in each [`INTERVAL`].
+const SEARCH_STEP: usize = 128;
 /// How long a detached volume is left free for its next user.
 const ATTACH_DELAY: Duration = Duration::from_secs(10);
 /// How long a scrub, which is not urgent, waits after the last user or check, but at most for its interval.
@@ -46,7 +51,14 @@ struct Detached {
 
 /// Runs forever.
 pub(crate) async fn patrol(attacher: Arc<Attacher>) {
-    tokio::join!(recheck_attached(&attacher), check_detached(&attacher));
+    tokio::join!(recheck_attached(&attacher), check_detached(&attacher), record_again(&attacher));
+}
+
+async fn record_again(attacher: &Attacher) {
+    loop {
+        sleep(crate::clock::until_next(INTERVAL)).await;
+        damage::record_again(&attacher.node).await;
+    }
 }
 
 async fn recheck_attached(attacher: &Attacher) {
@@ -60,11 +72,14 @@ async fn recheck_attached(attacher: &Attacher) {
                 && state.volumes.get(volume).is_some_and(|record| record.epoch == *epoch)
         });
         for record in state.attached_to(attacher.node.config.node) {
-            let regions = lost_regions(&state, record);
-            if regions.is_empty() || last.contains_key(&record.volume) {
-                continue;
+            let to_check = state.bytes_to_check(record);
+            let mut regions: BTreeSet<u32> =
+                to_check.iter().flat_map(|bytes| regions_of(&bytes)).take(SEARCH_STEP).collect();
+            let lost = lost_regions(&state, record);
+            if !lost.is_empty() && !last.contains_key(&record.volume) {
+                last.insert(record.volume, (record.epoch, Instant::now()));
+                regions.extend(lost);
             }
-            last.insert(record.volume, (record.epoch, Instant::now()));
             for region in regions {
                 // Without an engine, the next attachment does this.
                 let _ = attacher.data.recheck(record.volume, region).await;
@@ -151,7 +166,8 @@ async fn check(
     }
     let delay = SCRUB_DELAY.min(attacher.node.config.scrub);
     let is_scrub_due = known.scrub_from.is_some() && known.idle_since.elapsed() >= delay;
-    if !is_unverified && !is_scrub_due && regions.is_empty() {
+    let is_search_due = is_responsible && !state.bytes_to_check(record).is_empty();
+    if !is_unverified && !is_scrub_due && !is_search_due && regions.is_empty() {
         return Ok(());
     }
 
@@ -169,6 +185,7 @@ async fn check(
             compare(attacher, volume, start..start + REGION, OnLoss::Report).await?;
         }
         known.rechecked = Some(situation);
+        search(attacher, volume, began + TURN).await?;
         while began.elapsed() < TURN
             && let Some(from) = known.scrub_from
         {
@@ -181,6 +198,26 @@ async fn check(
     let result = while_detached(attacher, volume, work).await;
     known.idle_since = Instant::now();
     result
+}
+
+/// Checks the bytes in which losses are suspected or unlisted, in ascending order and at most until `end`.
+async fn search(attacher: &Attacher, volume: VolumeId, end: Instant) -> Result<(), Status> {
+    let mut done = 0;
+    while Instant::now() < end {
+        let state = attacher.node.meta.state();
+        let Some(record) = state.volumes.get(&volume) else { break };
+        let Some(next) = state.bytes_to_check(record).iter().find(|bytes| bytes.end > done) else {
+            break;
+        };
+        let from = next.start.max(done) / REGION * REGION;
+        done = next.end.next_multiple_of(REGION).min(from + SCRUB_STEP);
+        compare(attacher, volume, from..done, OnLoss::Report).await?;
+    }
+    Ok(())
+}
+
+fn regions_of(bytes: &Range<u64>) -> Range<u32> {
+    (bytes.start / REGION) as u32..bytes.end.div_ceil(REGION) as u32
 }
 
 fn lost_regions(state: &State, record: &Volume) -> BTreeSet<u32> {

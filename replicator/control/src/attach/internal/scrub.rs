@@ -98,7 +98,13 @@ pub(super) async fn compare(
     }
     let mut lost = result.lost.clone();
     if on_loss == OnLoss::Accept && !lost.is_empty() {
+        // Only recorded losses of snapshots can be accepted.
+        damage::record_loss(&attacher.node, volume, bytes.clone(), &lost).await;
         accept(attacher, volume, &lost).await?;
+        // The losses that the comparison has left out remain, and so must their record.
+        if lost.len() >= CompareResult::MAX_LISTED {
+            return Ok(result);
+        }
         lost.retain(|run| run.snapshot.is_some());
     }
     damage::record_loss(&attacher.node, volume, bytes, &lost).await;

@@ -37,6 +37,7 @@ impl ControlService {
                         ids.insert(volume.volume);
                     }
                 }
+                ids.extend(damaged(state).map(|volume| volume.volume));
                 Some(&ids | &heartbeats.failed_volumes(state))
             }
             ClusterView::Changes => {
@@ -56,12 +57,14 @@ impl ControlService {
             rebuild_blocked: blocked.remove(&record.volume).unwrap_or_default(),
             ..self.volume(state, record)
         };
-        if view == ClusterView::Full {
-            let deleted =
-                state.volumes.values().filter(|volume| !is_shown(volume)).map(&mut convert);
-            let detached =
-                |volume| api::Volume { state: api::VolumeState::Detached.into(), ..volume };
-            response.deleted_volumes = deleted.map(detached).collect();
+        let candidates: Vec<&Volume> = match view {
+            ClusterView::Full => state.volumes.values().collect(),
+            ClusterView::NeedsAttention => damaged(state).collect(),
+            ClusterView::Members | ClusterView::Changes => Vec::new(),
+        };
+        for deleted in candidates.into_iter().filter(|volume| !is_shown(volume)) {
+            let state = api::VolumeState::Detached.into();
+            response.deleted_volumes.push(api::Volume { state, ..convert(deleted) });
         }
         let volumes = match selected {
             Some(ids) => ids.iter().filter_map(shown).map(convert).collect(),
@@ -102,6 +105,14 @@ impl ControlService {
         ids.extend(full.flat_map(|at| state.replicas_in(at)).map(|(volume, _)| volume.volume));
         Some(ids)
     }
+}
+
+/// The volumes, deleted or not, that have damage to report.
+fn damaged(state: &State) -> impl Iterator<Item = &Volume> {
+    state.volumes.find(VolumeKey::Damaged).filter(|volume| {
+        let losses = &volume.losses;
+        state.has_lost_blocks(volume) || !losses.suspected.is_empty() || losses.replicas_differ
+    })
 }
 
 fn backup_summary(state: &State) -> api::BackupSummary {

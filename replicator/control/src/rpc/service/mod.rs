@@ -4,6 +4,7 @@ mod admission;
 mod binding;
 mod listing;
 mod local;
+mod loss_service;
 mod migration_service;
 mod nodes;
 mod replicas;

@@ -233,6 +233,7 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
         Copied::Failed(reason) => abandon(cx, target, &reason),
     }
     if is_damage_settled {
+        cx.emit(Output::SourceDamaged { region: (offset / types::REGION) as u32 });
         cx.raise(Event::Damaged(offset..offset + len));
     }
 }

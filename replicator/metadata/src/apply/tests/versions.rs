@@ -22,6 +22,7 @@ fn command_needs_the_version_of_its_newest_field() {
         (Command::RecordComparison { volume: VOLUME, replicas_differ: true }, 3),
         (scenario.parse("join 1 1"), 3),
         (scenario.parse("migrate 2"), 3),
+        (Command::ReportLoss { volume: VOLUME, report: Default::default() }, 4),
     ] {
         assert_eq!(command.since(), ClusterVersion(version), "{command:?}");
     }

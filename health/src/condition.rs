@@ -205,7 +205,7 @@ conditions! {
     NodeRejoining, Degraded, "a node is rejoining",
         "Its Raft log is lost, was rolled back, or is from before a forced recovery.",
         "Wait: NODE gets a new log from the leader by itself. If this persists, its replicator's \
-         log has the reason.";
+         log has the reason. If the other nodes were rolled back, run `holdfast cluster recover`.";
     NodePartitioned, Degraded, "a node is running but marked down",
         "The node responds to this client, but its heartbeats do not reach the leader.",
         "Repair the network between NODE and the other nodes.";

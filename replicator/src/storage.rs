@@ -61,11 +61,15 @@ impl Storage for HostStorage {
     ) -> Result<RecoveredPool, PoolError> {
         let file = self.boot_file(id);
         let open = move |path: &Path, cluster| OpenPool::open(path, cluster, Some(id), boot, file);
-        let pool = self.on_disk(path, open).await?;
+        let mut pool = self.on_disk(path, open).await?;
         Ok(RecoveredPool {
             stats: pool.store().stats(),
             gauge: Arc::new(FileGauge(pool.gauge())),
-            serve: Box::new(move |thread| thread.serve_pool(pool)),
+            catalog: pool.store().catalog().to_vec(),
+            serve: Box::new(move |thread, refuse_new_epochs| {
+                pool.refuse_new_epochs(refuse_new_epochs);
+                thread.serve_pool(pool);
+            }),
         })
     }
 

@@ -280,4 +280,9 @@ impl OpenPool {
     pub fn store(&self) -> &store::Store {
         &self.store
     }
+
+    /// See [`store::Store::refuse_new_epochs`].
+    pub fn refuse_new_epochs(&mut self, refuse: bool) {
+        self.store.refuse_new_epochs(refuse);
+    }
 }

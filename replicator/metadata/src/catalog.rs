@@ -6,6 +6,7 @@ use crate::generation::Lineage;
 use crate::key::WrappedKey;
 use crate::node::Node;
 use crate::state::{Snapshot, Volume};
+use crate::timeline::{Position, Timeline};
 use crate::version::ClusterVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,6 +43,9 @@ pub struct Catalog {
     /// For each replica that the metadata no longer know, the last entry that listed it. The pool
     /// may also have a newer replica of the same volume, which `volumes` then describes.
     pub orphans: BTreeMap<ReplicaId, CatalogEntry>,
+    /// The history that `applied` belongs to. No amendment changes it.
+    #[serde(default, skip_serializing_if = "Timeline::is_empty")]
+    pub timeline: Timeline,
 }
 
 /// Advances a catalog to a later Raft index. The entries that were current stay so.
@@ -73,6 +77,11 @@ impl Catalog {
             entry.applied = catalog.applied;
         }
         Ok(catalog)
+    }
+
+    #[must_use]
+    pub fn position(&self) -> Position {
+        Position { applied: self.applied, timeline: self.timeline.clone() }
     }
 
     /// The entry that describes `replica` of `volume`.

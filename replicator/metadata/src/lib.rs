@@ -31,6 +31,7 @@ mod share;
 mod state;
 mod storage;
 mod table;
+mod timeline;
 mod version;
 mod words;
 
@@ -66,5 +67,6 @@ pub use storage::{
     Suspension,
 };
 pub use table::{Shared, Table};
+pub use timeline::{Position, Timeline};
 pub use version::{Build, ClusterVersion, RELEASE, UnsupportedVersion, Versions};
 pub use words::{FsType, ParseWordError, PoolClass, PoolMode};

@@ -13,6 +13,7 @@ use crate::migration::Migration;
 use crate::node::{Location, Node, NodeStatus, PoolInfo};
 use crate::share::{Share, ShareServer};
 use crate::table::{Shared, Table};
+use crate::timeline::{Position, Timeline};
 use crate::version::ClusterVersion;
 use crate::words::{FsType, PoolClass};
 use core::fmt;
@@ -539,6 +540,8 @@ pub struct State {
     pub last_event: u64,
     /// The wrapped keys. A volume is encrypted if and only if it has an entry here.
     pub keys: Table<VolumeId, WrappedKey>,
+    #[serde(default, skip_serializing_if = "Timeline::is_empty")]
+    pub timeline: Timeline,
     /// See [`State::changes_since`]. It stays the last field, because it has no field number.
     #[serde(skip)]
     pub history: History,
@@ -547,6 +550,11 @@ pub struct State {
 impl State {
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         codec::decode(bytes)
+    }
+
+    #[must_use]
+    pub fn position(&self) -> Position {
+        Position { applied: self.applied, timeline: self.timeline.clone() }
     }
 
     /// A hash that is the same on all nodes and in all builds at the same applied index (R33). It leaves

@@ -13,7 +13,7 @@ pub enum Update {
     /// The stored catalog agrees with the state.
     Current,
     Write(Catalog),
-    /// The state is older than the stored catalog, or does not assign this pool to this node.
+    /// The state lacks entries of the stored catalog, or does not assign this pool to this node.
     Wait,
 }
 
@@ -28,7 +28,7 @@ pub fn update(
 ) -> Update {
     let none = Catalog::default();
     let stored = stored.unwrap_or(&none);
-    if state.pool(at).is_none() || state.applied < stored.applied {
+    if state.pool(at).is_none() || !state.position().includes(&stored.position()) {
         return Update::Wait;
     }
     let mut next = Catalog {
@@ -37,6 +37,7 @@ pub fn update(
         // The index alone is worth a write, because it shows that a Raft log was rolled back.
         applied: state.applied,
         lineage: state.lineage.clone(),
+        timeline: state.timeline.clone(),
         nodes: (*state.nodes).clone(),
         ..Catalog::default()
     };
@@ -65,7 +66,10 @@ pub fn update(
 #[must_use]
 pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment> {
     let changes = state.changes_since(stored.applied)?;
-    if !changes.nodes.is_empty() || stored.version != state.version {
+    if !changes.nodes.is_empty()
+        || stored.version != state.version
+        || stored.timeline != state.timeline
+    {
         return None;
     }
     let mut entries = Vec::new();
@@ -96,6 +100,15 @@ pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment>
         }
     }
     Some(Amendment { applied: state.applied, entries })
+}
+
+/// Whether the node that has `catalog` and the log that led to `state` may follow a quorum that has lost
+/// entries of that catalog (R32). What only the pool knows then becomes an orphan, but a replica that has
+/// peers could be served or overwritten in place of a newer one.
+#[must_use]
+pub fn may_rewind(state: &State, catalog: &Catalog) -> bool {
+    state.position().includes(&catalog.position())
+        && catalog.volumes.values().all(|entry| entry.volume.replicas.len() <= 1)
 }
 
 /// The entry of a volume that has a recorded replica in the pool.

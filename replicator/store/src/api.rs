@@ -96,6 +96,8 @@ pub enum Admin {
     ReassignReplica { replica: ReplicaId, volume: VolumeId },
     /// Reads from the disk, so that an idle pool notices that its disk is gone.
     Probe,
+    /// See [`crate::Store::refuse_new_epochs`].
+    RefuseNewEpochs(bool),
     /// Grows the pool to fill its device. Does nothing if that would add no extent.
     Grow {
         /// The present size of the device in bytes. The size of a file must be durable.

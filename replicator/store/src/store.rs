@@ -255,6 +255,12 @@ impl Store {
         self.pool.limit_cleanup(work.get());
     }
 
+    /// Sets whether sessions are refused that would seal a replica at a later epoch (R32). A pool
+    /// that has just been opened accepts them.
+    pub fn refuse_new_epochs(&mut self, refuse: bool) {
+        self.service.refuse_new_epochs(refuse);
+    }
+
     #[must_use]
     pub fn stats(&self) -> PoolStats {
         self.service.stats(&self.pool)

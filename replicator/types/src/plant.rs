@@ -129,6 +129,8 @@ pub enum Bug {
     TrustSurvivors,
     /// A member takes part in Raft with a log that is older than its pool's catalog (R32).
     TrustOlderLog,
+    /// A restored Raft log that has outgrown a catalog is taken for its continuation (R32).
+    CompareLogByIndex,
     /// A read goes to a member that has yet to complete an acknowledged write (R28).
     ReadLaggingMember,
     /// A flush is answered without the acknowledged writes that it overtook (R29).
@@ -206,6 +208,7 @@ impl Bug {
         (Self::StaleReadIndex, "stale-read-index"),
         (Self::TrustSurvivors, "trust-survivors"),
         (Self::TrustOlderLog, "trust-older-log"),
+        (Self::CompareLogByIndex, "compare-log-by-index"),
         (Self::ReadLaggingMember, "read-lagging-member"),
         (Self::FlushOvertakesWrites, "flush-overtakes-writes"),
         (Self::ResumeFromLaggingMember, "resume-from-lagging-member"),

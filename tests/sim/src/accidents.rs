@@ -4,8 +4,8 @@
 //! - The rollback of one node is the only fault until that node has caught up and its replicas have
 //!   been readmitted or dropped, and each of them has a second in-sync replica. Until then, only
 //!   the other nodes know what it has forgotten.
-//! - If all logs are rolled back, every catalog is newer than its node's image, and the disks work until
-//!   the nodes have read them. Nothing else could reveal the rollback.
+//! - If all logs are rolled back, every catalog is newer than its node's image, and has a timeline
+//!   (cluster version 4). Nothing else could reveal the rollback.
 //! - The administrator recovers only while all remaining nodes are reachable with open pools, and
 //!   keeps the absent ones off until the remaining ones have learned of the recovery.
 //! - No accident begins until all members and their catalogs have learned of the last recovery.
@@ -23,7 +23,7 @@ use crate::counters::Counter;
 use crate::node::Death;
 use crate::plan::Accident;
 use crate::world::World;
-use metadata::generation;
+use metadata::{Command, generation};
 use state::Backup;
 
 impl World {
@@ -39,7 +39,7 @@ impl World {
             let written = self.checks.recovery.catalog_index(*n);
             written > 0 && generation::of(written) == self.checks.recovery.planned()
         };
-        self.remaining().iter().all(informed)
+        !self.checks.recovery.is_rolled_back() && self.remaining().iter().all(informed)
     }
 
     /// Whether no member is absent, or has yet to get a new log.
@@ -51,17 +51,6 @@ impl World {
         matches!(self.accident, Stage::Idle | Stage::Imaged(_))
             && self.all_informed()
             && self.remaining().iter().all(has_log)
-    }
-
-    /// Whether a member has yet to find that its log is older than its catalog.
-    pub(crate) fn has_unnoticed_rollback(&self) -> bool {
-        self.remaining().into_iter().any(|n| {
-            let log = &self.nodes[n].raft;
-            // A log that is missing or new is noticed without a catalog.
-            let is_used = log.last_index() > 1;
-            let is_older = log.last_index() < self.checks.recovery.catalog_index(n);
-            is_used && is_older && log.suspension().is_none()
-        })
     }
 
     /// Whether a node has left Raft for its removal, and has not been switched off yet.
@@ -100,6 +89,11 @@ impl World {
             Accident::RollBack { node, pool } => {
                 self.accident.enter(Stage::Imaged(vec![self.back_up(node, pool)]));
             }
+            Accident::RollBackAllLogs
+                if self.committed_state().is_none_or(|state| state.timeline.is_empty()) =>
+            {
+                return false;
+            }
             Accident::RollBackAllLogs => {
                 let images = members.into_iter().map(|n| self.back_up(n, false));
                 self.accident.enter(Stage::Imaged(images.collect()));
@@ -136,6 +130,7 @@ impl World {
     /// Advances the current accident, and recovers the cluster if it needs that.
     pub(crate) fn follow_accident(&mut self) {
         self.check_former_members();
+        self.outgrow_catalogs();
         let next = match self.accident.leave() {
             Stage::Due(_) if self.healing => Stage::Idle,
             Stage::Due(image) if self.is_calm() => self.roll_back(*image),
@@ -168,6 +163,22 @@ impl World {
         }
         let Some(here) = self.rng.pick(&remaining) else { return };
         self.recover_cluster(here);
+    }
+
+    /// Keeps a quorum with old logs busy until those are longer than the ones that were lost.
+    fn outgrow_catalogs(&mut self) {
+        let Some(lost) = self.checks.recovery.index_to_outgrow() else { return };
+        let Some(state) = self.leader().and_then(|n| self.state(n)) else { return };
+        if generation::of(state.applied) != generation::of(lost) {
+            return;
+        }
+        if state.applied > lost {
+            self.counters.count(Counter::OutgrownCatalogs, 1);
+            return self.checks.recovery.outgrown();
+        }
+        for _ in 0..20 {
+            self.submit_command(Command::RecordAction { volume: None, message: "retry".into() });
+        }
     }
 
     /// Ends the daemon of node `n` in either way, and starts it again soon.
@@ -241,10 +252,7 @@ impl World {
         let older = |image: &Backup| {
             image.log.last_index() < self.checks.recovery.catalog_index(image.node)
         };
-        let mut faults = self.plan.faults.iter().zip(&self.plan.begun);
-        let is_pool_hidden = faults.any(|(fault, begun)| *begun && fault.kind.may_hide_pool());
         if !self.all_informed()
-            || is_pool_hidden
             || !images.iter().all(older)
             || !images.iter().map(|image| image.node).eq(self.remaining())
         {
@@ -252,6 +260,7 @@ impl World {
         }
         self.note(|| "all logs are rolled back".to_owned());
         self.counters.count(Counter::AllLogsRolledBack, 1);
+        self.checks.all_logs_rolled_back();
         for Backup { node, log, .. } in images {
             self.interrupt(node);
             self.nodes[node].raft.restore(&log);

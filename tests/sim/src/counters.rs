@@ -45,6 +45,8 @@ pub enum Counter {
     AllLogsLost,
     /// Rollbacks of all Raft logs.
     AllLogsRolledBack,
+    /// Those among them after which a quorum without its pools outgrew the catalogs.
+    OutgrownCatalogs,
     /// New logs that suspended nodes got from a leader.
     Rejoins,
     /// Forced recoveries.

@@ -184,9 +184,6 @@ impl World {
             return self.plan.armed.push(number);
         }
         let fault = self.plan.faults[number];
-        if fault.kind.may_hide_pool() && self.has_unnoticed_rollback() {
-            return;
-        }
         if !self.apply(number, fault) {
             return;
         }
@@ -467,13 +464,15 @@ impl World {
             let elsewhere = volume.isr.iter().filter_map(|id| volume.replicas.get(id)).any(|r| {
                 let at = index(r.node);
                 let node = &self.nodes[at];
-                // An engine that outlives both replicas' hosts cannot rely on a rebooted one, and
-                // waits for the other until its I/O timeout (R10).
+                // With unflushed writes, an engine that outlives both replicas' hosts cannot rely on a
+                // rebooted one, and has to wait for the other (R10).
                 let has_rebooted = self.drive(self.disk_with(at, r.pool)).boot() != Some(r.boot);
                 let user = volume.attachment.attached_node();
-                let is_used_elsewhere = user.is_some_and(|user| user != id && user != r.node);
+                let waits = user.is_some_and(|user| {
+                    user != id && user != r.node && self.has_unflushed_engine(index(user), volume)
+                });
                 r.node != id
-                    && !(has_rebooted && is_used_elsewhere)
+                    && !(has_rebooted && waits)
                     && !node.pool_dead
                     && node.is_running(self.now)
                     && node.troubles + node.damages == 0
@@ -483,6 +482,12 @@ impl World {
             !here || (elsewhere && volume.isr.len() >= 2)
         });
         good > 2 && covered && !self.nodes[n].pool_dead && self.nodes[n].kept.is_none()
+    }
+
+    fn has_unflushed_engine(&self, n: usize, volume: &metadata::Volume) -> bool {
+        let process = self.nodes[n].process.as_ref();
+        let attached = process.and_then(|process| process.data.volumes.get(&volume.volume));
+        attached.is_some_and(|attached| !attached.engine.is_flushed())
     }
 
     /// Damages blocks of the replicas on a disk whose volumes have another in-sync replica.

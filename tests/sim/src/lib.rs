@@ -9,7 +9,7 @@
 //! 4. `client`, `pods`, `operator`: the workload. New work is one call of `World::request`.
 //! 5. `plan`, `faults`, `accidents`, `pools`: fault injection.
 //! 6. `check`: the invariants.
-//! 7. `run`: one run from start to end.
+//! 7. `run`: one run from start to end. `seeds`, `coverage`: many runs, and what they must exercise.
 //!
 //! Each part keeps its data in a `state` module. `World` owns that data, and the part's behaviour
 //! is implemented as methods of `World`.
@@ -22,6 +22,7 @@ pub mod client;
 pub mod clock;
 pub mod content;
 pub mod counters;
+pub mod coverage;
 mod daemon;
 pub mod data;
 mod devices;

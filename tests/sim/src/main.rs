@@ -1,5 +1,5 @@
 //! `sim` runs seeds of the cluster simulation. The last line of output is a summary; the exit code
-//! is 1 if there was a violation.
+//! is 1 if there was a violation, or too little coverage.
 #![forbid(unsafe_code)]
 
 use clap::Parser;
@@ -30,6 +30,9 @@ struct Cli {
     /// Print the hash of each seed's trace; a refactoring must not change these
     #[arg(long)]
     hashes: bool,
+    /// Also fail if the seeds have exercised too little; a rare event may take further seeds
+    #[arg(long, conflicts_with_all = ["seed", "planted"])]
+    coverage: bool,
     /// Seconds to spend minimising the list of faults after a violation
     #[arg(long, value_name = "S", default_value_t = 30)]
     shrink: u64,
@@ -59,7 +62,7 @@ fn main() -> ExitCode {
     }
     let keep_trace = cli.trace && cli.seed.is_some();
     let options = Options { keep_trace, plant: plant.map(|(bug, _)| *bug), ..Options::default() };
-    let sum = sim::seeds::run_all(seeds, &options, cli.threads);
+    let sum = sim::seeds::run_all(seeds.clone(), &options, cli.threads);
     if options.keep_trace {
         for line in &sum.trace {
             println!("{line}");
@@ -134,8 +137,15 @@ fn main() -> ExitCode {
         counters[Counter::Shutdowns],
         counters[Counter::Resumes],
     );
+    let mut shortfalls = Vec::new();
+    if cli.coverage {
+        shortfalls = sim::coverage::check(seeds, &counters, cli.threads);
+    }
+    for line in &shortfalls {
+        println!("{line}");
+    }
     println!("{}", sum.last_line());
-    if sum.violations == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if sum.violations == 0 && shortfalls.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn report(failed: &Outcome, options: &Options, timeout: Duration) {

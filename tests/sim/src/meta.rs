@@ -218,7 +218,8 @@ impl World {
         }
         if status.role == Role::Leader && meta.led != status.term {
             meta.led = status.term;
-            self.counters.count(Counter::FormerLeaders, self.is_former_member(n).into());
+            let is_superseded = generation::of(status.term) < self.checks.recovery.generation();
+            self.counters.count(Counter::FormerLeaders, is_superseded.into());
             self.trigger(Trigger::Elected);
         }
         if status.suspended.is_some() || generation::of(before) != generation::of(state.applied) {

@@ -153,18 +153,6 @@ impl Kind {
         }
     }
 
-    /// Whether a daemon that starts during this fault may be unable to read a pool's catalog.
-    pub(crate) fn may_hide_pool(self) -> bool {
-        matches!(
-            self,
-            Self::WriteError { .. }
-                | Self::SyncError { .. }
-                | Self::DiskOutage { .. }
-                | Self::BackingFull { .. }
-                | Self::Swap { .. }
-        )
-    }
-
     /// Directs the fault at node `aim`, in a cluster of `nodes` nodes.
     pub(crate) fn aim(&mut self, aim: usize, nodes: usize) {
         match self {
@@ -351,15 +339,17 @@ impl Plan {
     }
 
     /// Adds accidents until `to`. They replace the faults that exchange a pool, which a node can
-    /// recognise only with the help of its log.
-    pub fn add_accidents(&mut self, nodes: usize, to: Time, rng: &mut Rng) {
+    /// recognise only with the help of its log. The first is of each kind in turn as `turn` rises, so
+    /// that a few runs have them all.
+    pub fn add_accidents(&mut self, nodes: usize, to: Time, turn: u64, rng: &mut Rng) {
         self.faults.retain(|fault| !matches!(fault.kind, Kind::Swap { .. } | Kind::Image { .. }));
         let mut add = |at, lasts, kind, when| {
             self.faults.push(Fault { at, lasts, kind, target: None, when });
         };
         let mut at = rng.between(20, 40) * SEC;
+        let mut first = Some(Accident::in_turn(turn, nodes, rng));
         while at < to {
-            let accident = Accident::random(nodes, rng);
+            let accident = first.take().unwrap_or_else(|| Accident::random(nodes, rng));
             let mut lasts = rng.between(3, 35) * SEC;
             let mut when =
                 rng.pick(&Trigger::ALL).filter(|_| rng.chance(30)).map(|trigger| (trigger, 0));
@@ -371,6 +361,12 @@ impl Plan {
                     let ahead = rng.below(8 * SEC);
                     add(at - ahead, ahead, split, None);
                     add(at + lasts, rng.below(12 * SEC), split, None);
+                    when = None;
+                }
+                Accident::RollBackAllLogs if rng.chance(70) => {
+                    // The nodes start without their pools, and elect a leader from the old logs.
+                    let outage = Kind::DiskOutage { node: None };
+                    add(at + lasts - MS, rng.between(6, 20) * SEC, outage, None);
                     when = None;
                 }
                 _ => {}

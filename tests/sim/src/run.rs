@@ -11,7 +11,7 @@ use crate::executor::Executor;
 use crate::net::Net;
 use crate::node::{Node, index};
 use crate::operator::{NodeRemoval, Operator, Workload};
-use crate::plan::{Plan, Theme};
+use crate::plan::{Fault, Plan, Theme};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::trace::Trace;
@@ -61,8 +61,15 @@ pub struct Options {
     pub keep_trace: bool,
     /// Faults of the plan to leave out, by number.
     pub without: Vec<bool>,
+    /// Faults to inject in place of the seed's own.
+    pub faults: Option<Vec<Fault>>,
     /// The bug to plant; needs the feature `planted-bugs`.
     pub plant: Option<Bug>,
+}
+
+/// Whether the plan of `seed` has [accidents](crate::plan::Accident).
+pub(crate) fn has_accidents(seed: u64) -> bool {
+    seed % 3 == 2
 }
 
 /// Runs a seed. A panic of a state machine is a violation, too.
@@ -112,15 +119,19 @@ impl World {
         let small_extents = rng.chance(70);
         let length = rng.between(90, 240) * SEC;
         let mut plan = Plan::random(count as usize, 6 * SEC, length, &mut Rng::new(seed, 2));
-        let accidents = seed % 3 == 2;
+        let accidents = has_accidents(seed);
         if accidents {
-            plan.add_accidents(count as usize, length, &mut Rng::new(seed, 20));
+            plan.add_accidents(count as usize, length, seed / 3, &mut Rng::new(seed, 20));
         } else if seed % 9 == 4 {
             plan = crate::hiccups::plan(count as usize, length, &mut Rng::new(seed, 21));
         }
         let several_pools = seed % 4 == 1;
         if several_pools {
             crate::pools::add_faults(&mut plan, count as usize, length, &mut Rng::new(seed, 22));
+        }
+        if let Some(faults) = &options.faults {
+            plan = Plan::default();
+            plan.add(faults.clone());
         }
         // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {

@@ -56,17 +56,20 @@ impl Summary {
 
 /// Runs `seeds` on `threads` threads. Every hundredth seed runs twice, to check determinism.
 #[must_use]
-pub fn run_all(seeds: Range<u64>, options: &Options, threads: u64) -> Summary {
-    let next = AtomicU64::new(seeds.start);
+pub fn run_all(
+    seeds: impl Iterator<Item = u64> + Send,
+    options: &Options,
+    threads: u64,
+) -> Summary {
+    let seeds = Mutex::new(seeds);
     let sum = Mutex::new(Summary::default());
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {
                 loop {
-                    let seed = next.fetch_add(1, Ordering::Relaxed);
-                    if seed >= seeds.end {
+                    let Some(seed) = seeds.lock().ok().and_then(|mut seeds| seeds.next()) else {
                         return;
-                    }
+                    };
                     let outcome = run(seed, options);
                     let again = seed.is_multiple_of(100).then(|| run(seed, options).hash);
                     let Ok(mut sum) = sum.lock() else { return };

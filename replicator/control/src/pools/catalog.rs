@@ -6,7 +6,7 @@ use crate::node::Node;
 use crate::status::data_status;
 use client::api::SyncCatalogRequest;
 use core::time::Duration;
-use metadata::{Catalog, Location, PoolInfo, State, UnsupportedVersion, Versions};
+use metadata::{Catalog, Location, PoolInfo, Position, State, UnsupportedVersion, Versions};
 use policy::catalog::{Update, amend, update};
 use runtime::{Instant, JoinSet, sleep, timeout};
 use std::sync::Arc;
@@ -83,15 +83,20 @@ pub(crate) async fn check_versions(pools: &Pools) -> Result<(), UnsupportedVersi
     Ok(())
 }
 
-/// The most recent catalog of this node; `None` if no pool is open.
-pub(crate) async fn newest(pools: &Pools) -> Option<Catalog> {
+/// The catalogs of the open pools.
+pub(crate) async fn all(pools: &Pools) -> Vec<Catalog> {
     let mut catalogs = Vec::new();
     for disk in pools.disks.all() {
         if let Ok((catalog, _)) = read(&disk).await {
             catalogs.push(catalog);
         }
     }
-    catalogs.into_iter().max_by_key(|catalog| catalog.applied)
+    catalogs
+}
+
+/// The most recent catalog of this node; `None` if no pool is open.
+pub(crate) async fn newest(pools: &Pools) -> Option<Catalog> {
+    all(pools).await.into_iter().max_by_key(|catalog| catalog.applied)
 }
 
 /// Returns once the catalog durably reflects the state that this node has applied.
@@ -155,10 +160,8 @@ async fn rewrite(node: &Node, disk: &Disk, at: Location) -> Result<Catalog, Stat
     match update(&state, at, Some(&stored), &present) {
         Update::Current => Ok(stored),
         Update::Wait => {
-            if stored.applied > state.applied {
-                // The pool may have been closed when the daemon started and checked this.
-                node.meta.expect_index(stored.applied).await;
-            }
+            // The log may have turned out to be of another history since the pool was opened.
+            node.meta.expect(&stored.position()).await;
             Err(Status::unavailable(format!("node {} has not caught up with the cluster", at.node)))
         }
         Update::Write(catalog) => write(disk, &catalog).await.map(|()| catalog),
@@ -171,15 +174,24 @@ async fn write(disk: &Disk, catalog: &Catalog) -> Result<(), Status> {
     done.map_err(|error| data_status("writing the pool's catalog", &error))
 }
 
-/// Lets the catalog follow a cluster that has only reached the index `applied`, because a quorum
-/// was rolled back and has moved on since. What only the catalog knows is kept for the orphans.
-pub(crate) async fn rewind(pools: &Pools, applied: u64) -> Result<(), Status> {
+/// Lets the catalogs at the positions `from` follow a cluster that is at `to`, because a quorum was
+/// rolled back and has moved on since. What only a catalog knows is kept for the orphans.
+///
+/// # Errors
+/// UNAVAILABLE if a pool cannot be written, or if `to` lacks entries of any other catalog.
+pub(crate) async fn rewind(pools: &Pools, from: &[Position], to: &Position) -> Result<(), Status> {
     for disk in pools.disks.all() {
         // A write to a hung disk keeps its lock, so that is taken only where it is needed.
-        if read(&disk).await.is_ok_and(|(catalog, _)| catalog.applied > applied) {
+        if read(&disk).await.is_ok_and(|(catalog, _)| !to.includes(&catalog.position())) {
             let mut known = disk.catalog.lock().await;
             *known = None;
-            write(&disk, &Catalog { applied, ..read(&disk).await?.0 }).await?;
+            let (catalog, _) = read(&disk).await?;
+            if !from.contains(&catalog.position()) {
+                let message = format!("the pool {} is newer than the leader's log", disk.path());
+                return Err(Status::unavailable(message));
+            }
+            let Position { applied, timeline } = to.clone();
+            write(&disk, &Catalog { applied, timeline, ..catalog }).await?;
         }
     }
     Ok(())

@@ -8,6 +8,7 @@
 mod add;
 pub(crate) mod catalog;
 mod disks;
+mod epochs;
 mod features;
 mod free_space;
 mod growth;

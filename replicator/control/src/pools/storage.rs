@@ -73,9 +73,14 @@ pub trait Storage: Send + Sync {
 pub struct RecoveredPool {
     pub stats: PoolStats,
     pub gauge: Arc<dyn Gauge>,
-    /// Hands the pool to a data thread, ahead of all commands that are sent later.
-    pub serve: Box<dyn FnOnce(&PoolThread) + Send>,
+    /// The encoded catalog; empty if the pool has none.
+    pub catalog: Vec<u8>,
+    pub serve: Serve,
 }
+
+/// Hands a pool to a data thread, ahead of all commands that are sent later. The flag is for
+/// [`store::Store::refuse_new_epochs`].
+type Serve = Box<dyn FnOnce(&PoolThread, bool) + Send>;
 
 /// Measures the disk of an open pool, wherever its path leads by now.
 #[tonic::async_trait]

@@ -4,7 +4,7 @@
 use super::disks::{Disk, Entry, Origin};
 use super::part::Pools;
 use super::remove::drop_record;
-use super::{catalog, features, free_space, growth, orphans, reconcile, reopen};
+use super::{catalog, epochs, features, free_space, growth, orphans, reconcile, reopen};
 use core::time::Duration;
 use metadata::PoolMode;
 use runtime::{JoinError, JoinSet, timeout};
@@ -53,6 +53,7 @@ async fn serve(pools: Arc<Pools>, disk: Arc<Disk>) {
         () = reopen::run(&pools, &disk) => {}
         () = reconcile::run(&pools, &disk) => {}
         () = catalog::run(node, &disk) => {}
+        () = epochs::run(node, &disk) => {}
         () = orphans::run(node, &disk) => {}
         () = features::run(node, &disk) => {}
         () = growth::run(node, &disk) => {}

@@ -112,6 +112,15 @@ impl MetaHandle {
         let _ = self.read_index().await;
     }
 
+    /// Suspends this node if its log lacks entries of the catalog at `position`, and returns once
+    /// that has taken effect, unless the queue is full.
+    pub async fn expect(&self, position: &metadata::Position) {
+        if !self.state().position().includes(position) {
+            let _ = self.send(Request::Step(Input::ExpectHistory(position.clone())));
+            self.expect_index(position.applied).await;
+        }
+    }
+
     /// See [`Input::ObserveTerm`]. The report is dropped if the queue is full.
     pub fn observe_term(&self, term: u64) {
         let _ = self.send(Request::Step(Input::ObserveTerm(term)));

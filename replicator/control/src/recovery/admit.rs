@@ -7,7 +7,7 @@ use crate::leader::change_membership;
 use crate::status::{denied, propose_status};
 use client::api::RejoinRequest;
 use core::time::Duration;
-use metadata::{Change, Command, NodeInfo, State, generation};
+use metadata::{Change, Command, NodeInfo, Position, State, generation};
 use std::sync::Arc;
 use tonic::Status;
 
@@ -32,6 +32,7 @@ pub(crate) async fn admit(
     if !state.lineage.includes(generation) {
         return Err(Status::unavailable("this leader was recovered separately from the caller"));
     }
+    check_history(&state, &info, request)?;
     let id = info.node;
     let boots = info.pools.iter().map(|pool| pool.boot).collect();
     let owners: Vec<_> = info.pools.iter().filter_map(|pool| state.owner_of(pool.id)).collect();
@@ -62,6 +63,28 @@ pub(crate) async fn admit(
     }
     node.proposer.decide(Command::Rejoin { node: id, rolled_back, boots }, COMMAND_TIMEOUT).await?;
     Ok(node.meta.state())
+}
+
+/// Fails if `state` lacks entries that the caller's catalogs have, unless each replica in its pools is
+/// the only one of its volume. Only a forced recovery can compare the others (R32).
+fn check_history(state: &State, info: &NodeInfo, request: &RejoinRequest) -> Result<(), Status> {
+    // 0.4.0 sends none.
+    if request.catalogs.is_empty() {
+        return Ok(());
+    }
+    let catalogs: Vec<Position> = metadata::decode(&request.catalogs)
+        .map_err(|error| Status::invalid_argument(format!("catalogs: {error}")))?;
+    let position = state.position();
+    let has_peers = state.replicas_on(info.node).any(|(volume, _)| volume.replicas.len() > 1);
+    if catalogs.iter().all(|catalog| position.includes(catalog))
+        || (request.may_rewind && !has_peers)
+    {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(
+        "the Raft logs of a quorum were rolled back, and lack changes that this node's pools have \
+         recorded; connect the disks of all nodes, and run `holdfast cluster recover`",
+    ))
 }
 
 /// Fails unless the caller may take the place of `former`. That it has this node's pool is only

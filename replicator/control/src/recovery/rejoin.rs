@@ -6,7 +6,7 @@ use super::probe::lineage;
 use crate::pools::catalog;
 use client::api::RejoinRequest;
 use core::time::Duration;
-use metadata::{State, Suspension, Versions};
+use metadata::{Catalog, State, Suspension, Versions};
 use runtime::sleep;
 use std::sync::Arc;
 use tonic::Status;
@@ -51,14 +51,22 @@ pub(super) async fn rejoin_when_suspended(recovery: Arc<Recovery>) {
 async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
     let node = &recovery.node;
     let internal = |error: metadata::CodecError| Status::internal(error.to_string());
+    let catalogs = catalog::all(&recovery.pools).await;
+    let positions: Vec<_> = catalogs.iter().map(Catalog::position).collect();
+    let own_state = node.meta.state();
+    let may_rewind =
+        catalogs.iter().all(|catalog| policy::catalog::may_rewind(&own_state, catalog));
     let request = RejoinRequest {
+        catalogs: metadata::encode(&positions).map_err(internal)?,
+        may_rewind,
         info: metadata::encode(&recovery.pools.node_info()).map_err(internal)?,
         term: node.meta.raft_status().term,
         generation: lineage(recovery).await.generation(),
         rolled_back: reason == Suspension::RolledBack,
     };
     // The leader may be a node that only the catalog or the leader's own messages name.
-    let nodes = catalog::newest(&recovery.pools).await.unwrap_or_default().nodes;
+    let nodes =
+        catalogs.into_iter().max_by_key(|catalog| catalog.applied).unwrap_or_default().nodes;
     let addresses = known_addresses(node, &nodes).into_iter();
     let client = node.client_at(node.config.control_address, REJOIN_TIMEOUT);
     client.set_endpoints(addresses.map(|(_, at)| client::Endpoint::Tcp(at)).collect());
@@ -70,6 +78,7 @@ async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
         .check_encoded(&answer.state)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     let state: State = metadata::decode(&answer.state).map_err(internal)?;
-    catalog::rewind(&recovery.pools, state.applied).await?;
+    let rewindable = if may_rewind { positions.as_slice() } else { &[] };
+    catalog::rewind(&recovery.pools, rewindable, &state.position()).await?;
     node.meta.reset(state).await.map_err(|error| Status::unavailable(error.to_string()))
 }

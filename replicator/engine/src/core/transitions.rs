@@ -167,12 +167,13 @@ impl Core {
         }
     }
 
-    /// Lets one member stay although all have rebooted, provided that all acknowledged writes had
-    /// been flushed (R10, R22). Unacknowledged writes are resent, and the other members are
-    /// resynced from it. Returns whether one may stay.
+    /// Lets one member stay although it has rebooted, provided that all acknowledged writes had been
+    /// flushed (R10, R22). The others must all be stale or unreachable. Unacknowledged writes are
+    /// resent to it. Returns whether one may stay.
     pub fn keep_last_member(&mut self) -> bool {
         let alone = self.which(Member::is_required).len() == 1;
-        let intact = self.which(|m| m.in_sync() && !m.broken && (alone || m.only_rebooted));
+        let intact =
+            self.which(|m| m.in_sync() && m.stale && !m.broken && (alone || m.only_rebooted));
         let Some(index) = self.nearest(intact) else { return false };
         if !self.is_flushed() {
             return false;

@@ -122,6 +122,12 @@ fn is_repeated(core: &Core, change: &IsrChange) -> bool {
     }
 }
 
+/// Whether the member is connected, or was kept after a reboot and is about to be.
+fn may_soon_serve(member: &Member) -> bool {
+    // The link that revealed the reboot was closed, which counts as one failure.
+    member.is_healthy() || (member.boot_unrecorded && !member.stale && member.failures <= 1)
+}
+
 pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
     if cx.is_active()
         && cx.proposal().is_none()
@@ -150,7 +156,14 @@ pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
                 "every in-sync replica failed, had a disk error or rebooted, so unflushed writes may be lost",
             );
         }
-    } else if let Some(change) = own.next_change(core) {
+        return;
+    }
+    // An unreachable member may never return, and has nothing that a rebooted one lacks if all
+    // writes were flushed.
+    if core.which(|m| m.in_sync() && may_soon_serve(m)).is_empty() {
+        core.keep_last_member();
+    }
+    if let Some(change) = own.next_change(core) {
         own.retry = None;
         core.propose(change);
     }

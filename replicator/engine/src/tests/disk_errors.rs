@@ -32,6 +32,60 @@ fn the_volume_continues_exactly_if_nothing_was_unflushed() {
     }
 }
 
+/// The engine's node has no replica, and outlives those that have.
+#[test]
+fn the_volume_continues_on_the_one_member_that_returns_if_nothing_was_unflushed() {
+    for (count, flush) in [(2, true), (3, true), (2, false)] {
+        let mut world = World::new(1, count, &Vec::from_iter(0..count));
+        let slot = world.attach(count, &[]);
+        world.run(ms(2000));
+        world.write(slot, 5, 1, false);
+        world.run(ms(50));
+        if flush {
+            world.io(slot, BlockOp::Flush);
+        }
+        world.run(ms(50));
+        (0..count).for_each(|replica| world.kill(replica, true));
+        let write = world.write(slot, 6, 1, true);
+        world.run(ms(3000));
+        world.revive(1);
+        world.run(ms(5000));
+        if !flush {
+            // The other member might only be cut off, and still have the write.
+            assert_eq!((world.result(write), world.isr()), (None, vec![0, 1]));
+            continue;
+        }
+        assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![1]), "{count}");
+        assert_ne!(world.replicas[1].value(5), 0);
+
+        (0..count).filter(|replica| *replica != 1).for_each(|replica| world.revive(replica));
+        world.run(ms(8000));
+        assert_eq!(world.isr().len(), count);
+        world.assert_identical();
+    }
+}
+
+#[test]
+fn another_rebooted_member_takes_over_if_the_first_to_return_fails_again() {
+    let mut world = World::new(1, 3, &[0, 1, 2]);
+    let slot = world.attach(3, &[]);
+    world.run(ms(2000));
+    world.io(slot, BlockOp::Flush);
+    world.run(ms(50));
+    world.raft.mode = RaftMode::Lost;
+    (0..3).for_each(|replica| world.kill(replica, true));
+    let write = world.write(slot, 6, 1, true);
+    for replica in [0, 1] {
+        world.revive(replica);
+        world.run(ms(3000));
+    }
+    world.kill(0, true);
+    world.run(ms(3000));
+    world.raft.mode = RaftMode::Normal;
+    world.run(ms(8000));
+    assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![1]));
+}
+
 /// The target cannot join before the only member has stored the new mark, and a stale member gets no link.
 #[test]
 fn the_only_member_may_reboot_while_a_target_waits_to_join() {

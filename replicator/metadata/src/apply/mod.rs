@@ -1,5 +1,5 @@
 //! Applies commands to the state, deterministically and atomically (R1). A refused command changes
-//! only the applied index.
+//! only the applied index and its timeline.
 //!
 //! Nodes of different releases apply the same log, so a rule may change only behind a test of
 //! [`State::version`] (R33).
@@ -33,6 +33,7 @@ use crate::event::Event;
 use crate::history::Changes;
 use crate::outcome::Outcome;
 use crate::state::{Membership, State};
+use crate::version::ClusterVersion;
 use change::Change;
 use std::collections::BTreeSet;
 
@@ -59,6 +60,7 @@ impl State {
         let outcome = outcome.and_then(|done| change.update_shares(self).and(Ok(done)));
         change.record_departures(self);
         change.commit(self, &snapshots);
+        self.extend_timeline(Some(unix_ms));
         debug_assert!(outcome.is_ok() || change.events.is_empty());
         Applied { outcome, events: change.events, changed: change.changed }
     }
@@ -68,8 +70,15 @@ impl State {
         self.applied = index;
         self.applied_term = term;
         self.history.record(index, Changes::default());
+        self.extend_timeline(None);
         if let Some(membership) = membership {
             self.membership = membership;
+        }
+    }
+
+    fn extend_timeline(&mut self, unix_ms: Option<u64>) {
+        if self.version >= ClusterVersion::LAST_COPY {
+            self.timeline.record(self.applied, self.applied_term, unix_ms);
         }
     }
 }

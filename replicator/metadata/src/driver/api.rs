@@ -152,6 +152,9 @@ pub enum Input {
     /// Reports that an earlier run had applied this index, as the pool's catalog shows. A member
     /// that started with a shorter log is suspended.
     ExpectIndex(u64),
+    /// Reports the position of a pool's catalog. A member whose state has diverged from it is
+    /// suspended.
+    ExpectHistory(crate::Position),
     /// Reports the term of a node whose [lineage](crate::Lineage) includes this member's history. A
     /// member of an earlier generation is suspended.
     ObserveTerm(u64),

@@ -123,8 +123,8 @@ pub struct Driver<L, A> {
     state: Arc<State>,
     /// The last hard state that was written durably.
     durable: HardState,
-    /// The last index of the log that this run started with; `None` after an [`Input::Reset`].
-    opened_at: Option<u64>,
+    /// The last index of the log that this run started with, or got with an [`Input::Reset`].
+    opened_at: u64,
     /// Proposals by their number.
     pending: BTreeMap<u64, Pending>,
     last_number: u64,
@@ -156,6 +156,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             }
             Input::Message(bytes) => self.receive(&bytes)?,
             Input::ExpectIndex(applied) => self.expect_index(applied)?,
+            Input::ExpectHistory(position) => self.expect_history(&position)?,
             Input::ObserveTerm(term) => self.observe_term(term)?,
             Input::Reset(state) => self.reset(*state, out)?,
             Input::Propose { ticket, command }
@@ -298,7 +299,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         self.raw = raw;
         self.durable = durable;
         if durable.suspended.is_none() {
-            self.opened_at = None;
+            self.opened_at = self.raw.raft.raft_log.last_index();
         }
     }
 

@@ -123,7 +123,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             reads: BTreeMap::new(),
             reads_term: 0,
             snapshots_sent: BTreeMap::new(),
-            opened_at: Some(last),
+            opened_at: last,
         };
         driver.expect_index(cached)?;
         Ok(driver)

@@ -10,6 +10,7 @@ use super::{Driver, DriverError, Output, open};
 use crate::generation;
 use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogBatch, LogContents, LogStore, Suspension};
+use crate::timeline::Position;
 use raft::prelude::{Entry, Message, MessageType};
 use types::plant::{Bug, planted};
 
@@ -51,9 +52,18 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
 
     /// Suspends this member if the log that it started with ended before `applied`.
     pub(super) fn expect_index(&mut self, applied: u64) -> Result<(), DriverError> {
-        if self.opened_at.is_some_and(|last| last < applied) && !planted(Bug::TrustOlderLog) {
+        if self.opened_at < applied && !planted(Bug::TrustOlderLog) {
             let reason = self.suspension().unwrap_or(Suspension::LogLost);
             self.suspend(reason, generation::lowest_term_at(applied))?;
+        }
+        Ok(())
+    }
+
+    /// Suspends this member if its state has diverged from `position`. Its log was then restored from
+    /// an image, and has grown since without the entries that led there.
+    pub(super) fn expect_history(&mut self, position: &Position) -> Result<(), DriverError> {
+        if self.suspension().is_none() && self.state.position().diverges_from(position) {
+            self.suspend(Suspension::LogLost, self.raw.raft.term)?;
         }
         Ok(())
     }

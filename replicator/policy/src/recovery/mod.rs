@@ -2,11 +2,12 @@
 //!
 //! The loss of most nodes, of all Raft logs, and a rollback of all logs are one problem. The plan
 //! starts from the newest Raft state of any survivor, replaces each volume for which a pool's
-//! catalog is newer, and lets the replicas themselves show which of them are in sync.
+//! catalog is newer or of another history, and lets the replicas themselves show which of them are in sync.
 //!
 //! It destroys nothing. A replica that might hold newer data than those chosen loses its record
 //! and thereby becomes an orphan (R31).
 
+mod forks;
 mod inventory;
 mod merge;
 #[cfg(test)]
@@ -46,6 +47,8 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
     if superseded.is_empty() {
         check_needed(survivors, base)?;
     }
+    let fork = forks::Fork::find(survivors, base);
+    let survivors = &fork.renumber(survivors);
     let nodes = merge::nodes(survivors, base);
     let catalogs =
         running.iter().flat_map(|node| node.catalogs.values()).map(|catalog| catalog.applied);
@@ -91,7 +94,7 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
     let mut volumes = Vec::new();
     let mut prefer = request.prefer.clone();
     for mut entry in merge::volumes(survivors, base, &state.nodes) {
-        let Some(plan) = volume::recover(&mut entry, survivors, &state, &mut prefer) else {
+        let Some(plan) = volume::recover(&mut entry, survivors, &fork, &state, &mut prefer) else {
             continue;
         };
         let id = entry.volume.volume;
@@ -166,7 +169,7 @@ fn check_needed(survivors: &[Inventory], base: &State) -> Result<(), RecoveryErr
     let voters = &base.membership.voters;
     let votes = |survivor: &&Inventory| !survivor.suspended && voters.contains(&survivor.info.node);
     let running = survivors.iter().filter(votes).count();
-    if running > voters.len() / 2 {
+    if running > voters.len() / 2 && !forks::is_any_pool_ahead(survivors) {
         return Err(RecoveryError::HasQuorum { running, voters: voters.len() });
     }
     if base.nodes.is_empty() && survivors.iter().all(|survivor| survivor.catalogs.is_empty()) {

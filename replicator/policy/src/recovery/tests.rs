@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod catalogs;
+mod forks;
 mod records;
 
 use super::*;

@@ -1,7 +1,8 @@
 //! Decides from which replicas one volume continues, and makes its records agree with them.
 
+use super::forks::Fork;
 use super::inventory::{Fate, Inventory, VolumePlan};
-use crate::newest::{Newest, newest};
+use crate::newest::Newest;
 use crate::pool::as_found;
 use metadata::{Attachment, CatalogEntry, Lifecycle, ReplicaState, SnapshotState, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,7 @@ const EPOCH_GAP: u64 = 1_000_000;
 pub(super) fn recover(
     entry: &mut CatalogEntry,
     survivors: &[Inventory],
+    fork: &Fork,
     state: &State,
     prefer: &mut BTreeMap<String, String>,
 ) -> Option<VolumePlan> {
@@ -42,7 +44,7 @@ pub(super) fn recover(
             notes.push(format!("it was called {:?}, as a newer volume is", record.name));
             record.name = format!("recovered-{}", record.volume);
         }
-        let Newest { mut in_sync, doubt } = newest(record, &found);
+        let Newest { mut in_sync, doubt } = fork.newest(record, &found);
         // Going back to a replica that is known to be stale is a salvage, and a decision of its own.
         if in_sync.is_empty() || (doubt.is_some() && in_sync.is_disjoint(&record.isr)) {
             fate = Fate::Unavailable;

@@ -22,6 +22,8 @@ pub(super) struct Header {
     pub(super) last_event: u64,
     pub(super) records: u64,
     pub(super) digest: u64,
+    #[serde(default, skip_serializing_if = "metadata::Timeline::is_empty")]
+    pub(super) timeline: metadata::Timeline,
 }
 
 /// Changes that lead from one state to a later one.
@@ -51,6 +53,7 @@ impl Batch {
             last_event: state.last_event,
             records: 0,
             digest: 0,
+            timeline: state.timeline.clone(),
         };
         Ok(Self {
             all: false,

@@ -238,6 +238,7 @@ impl Db {
         state.applied = header.applied;
         state.applied_term = header.applied_term;
         state.lineage = header.lineage;
+        state.timeline = header.timeline;
         state.membership = header.membership;
         state.removed_nodes = header.removed_nodes;
         state.last_event = header.last_event;

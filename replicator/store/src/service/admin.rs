@@ -69,7 +69,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
         Admin::CloneReplica { volume, replica, incarnation, size, source, snapshot } => {
             create(pool, volume, replica, incarnation, size, Some((source, snapshot)))
         }
-        Admin::Probe => Ok(None),
+        Admin::Probe | Admin::RefuseNewEpochs(_) => Ok(None),
         Admin::DeleteReplica { replica } => Ok(find(replica).map(|index| (index, Change::Delete))),
         Admin::DropSnapshot { replica, snapshot } => Ok(find(replica)
             .filter(|index| state[*index].find(snapshot).is_some())

@@ -59,6 +59,10 @@ impl Service {
         self.merges.stats(pool, PoolStats { flushes: self.flushes.answered(), ..pool.stats() })
     }
 
+    pub(crate) fn refuse_new_epochs(&mut self, refuse: bool) {
+        self.sessions.refuse_new_epochs(refuse);
+    }
+
     pub(crate) fn step(&mut self, pool: &mut Pool, input: Input, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
         if !self.started {
@@ -98,6 +102,10 @@ impl Service {
             }
             Input::Admin { op, admin: Admin::Shutdown } if pool.failed().is_none() => {
                 self.shutdown.begin(sessions, op, out)
+            }
+            Input::Admin { op, admin: Admin::RefuseNewEpochs(refuse) } => {
+                sessions.refuse_new_epochs(refuse);
+                out.push(Output::AdminDone { op, result: Ok(()) });
             }
             Input::Admin { op, admin } => {
                 admin::run(pool, sessions, &mut self.streams, &mut self.dirty, op, &admin, out);

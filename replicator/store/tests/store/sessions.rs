@@ -23,6 +23,20 @@ fn sealed(reply: Option<Reply>) -> Option<SealInfo> {
 }
 
 #[test]
+fn a_pool_that_refuses_new_epochs_still_serves_its_engine() {
+    let mut node = node();
+    node.attach(1, 5, Role::Engine);
+    node.admin(Admin::RefuseNewEpochs(true)).unwrap();
+    for role in [Role::Engine, Role::Sealer] {
+        let refused = node.session(Node::hello(1, 6, role));
+        assert!(matches!(refused, Err(WireError::Refused { .. })), "{refused:?}");
+    }
+    node.attach(1, 5, Role::Engine);
+    node.admin(Admin::RefuseNewEpochs(false)).unwrap();
+    assert!(node.session(Node::hello(1, 6, Role::Engine)).is_ok());
+}
+
+#[test]
 fn a_wrong_hello_is_refused_by_name() {
     let mut node = node();
     node.attach(1, 5, Role::Engine);

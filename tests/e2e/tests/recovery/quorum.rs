@@ -1,6 +1,6 @@
 //! Clusters that have permanently lost their quorum or their Raft logs.
 
-use super::support::{SIZE, copy, create, healthy, read, runbook, status_says, write};
+use super::support::{SIZE, copy, create, healthy, read, runbook, status_says, use_file, write};
 use e2e::{eventually, holdfast, lab};
 use lab::Lab;
 use std::fs;
@@ -113,6 +113,51 @@ async fn rolled_back_logs_lose_no_snapshot_volume_or_expansion() {
     assert_eq!(lab.client(1).unwrap().get_volume(&db).await.unwrap().size_bytes, 2 * SIZE);
     assert!(holdfast(&lab, &["snapshot", "list"]).unwrap().contains("monday"));
     assert_eq!((read(&lab, 2, &db).await, read(&lab, 2, &later).await), (1, 3));
+    healthy(&lab).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
+    let lab = e2e::lab_with_pools(3, 256 << 20).await.unwrap();
+    let db = create(&lab, "db", &[1, 2]).await;
+    write(&lab, 1, &db, 1).await;
+    lab.client(1).unwrap().detach_volume(&db).await.unwrap();
+    let meta = |node| lab.layout.data_dir(node).join("meta");
+    restart_all(&lab, |node| copy(&meta(node), &meta(node).with_extension("image")));
+    lab.wait_ready(1..=3).await.unwrap();
+    holdfast(&lab, &["snapshot", "create", "monday", "--volume", "db"]).unwrap();
+    lab.crash(2).unwrap();
+    write(&lab, 1, &db, 2).await;
+    let applied = async || anyhow::Ok(lab.client(1)?.get_cluster().await?.applied_index);
+    let lost = applied().await.unwrap();
+
+    let disk = |node| lab.layout.node_dir(node).join("disk");
+    (1..=3).for_each(|node| use_file(&lab, node, &disk(node)));
+    restart_all(&lab, |node| copy(&meta(node).with_extension("image"), &meta(node)));
+    let outgrow = async || {
+        for size in 65..75 {
+            let _ = holdfast(&lab, &["volume", "expand", "db", "--size", &format!("{size}Mi")]);
+        }
+        Ok(applied().await? > lost + 5)
+    };
+    eventually("the old log is the longer one", outgrow).await.unwrap();
+
+    // The stale replica returns first, while the other nodes have a quorum.
+    let connect = |node| {
+        lab.crash(node).unwrap();
+        std::os::unix::fs::symlink(lab.layout.pool_file(node), disk(node)).unwrap();
+        lab.start(node).unwrap();
+    };
+    connect(2);
+    status_says(&lab, "node n2 is rejoining: its Raft log is missing, damaged or older").await;
+    assert!(lab.client(3).unwrap().attach_volume(&db, "").await.is_err());
+    [1, 3].into_iter().for_each(connect);
+    for node in 1..=3 {
+        lab.local_client(node).unwrap().get_node().await.unwrap();
+    }
+    runbook(&lab, ALL_LOGS, 0);
+    assert_eq!(read(&lab, 2, &db).await, 2);
+    assert!(holdfast(&lab, &["snapshot", "list"]).unwrap().contains("monday"));
     healthy(&lab).await;
 }
 

@@ -94,11 +94,13 @@ impl World {
         epoch: Epoch,
         reason: &str,
     ) {
-        // A detach does not wait for a paused engine.
+        // Removing a device flushes it, which would hang until the I/O timeout. So a detach ends a
+        // paused engine (decision 63). It excuses no other failure.
         let phase = self.client_at(n, volume).map(|client| self.clients[client].phase);
-        let is_detaching = matches!(phase, Some(Phase::Detaching | Phase::Unstaging));
+        let is_detached = matches!(phase, Some(Phase::Detaching | Phase::Unstaging))
+            && reason.contains("force-detached");
         // No fault lasts as long as the I/O timeout.
-        let unjustified = (self.plan.theme == Theme::Hiccups && !is_detaching)
+        let unjustified = (self.plan.theme == Theme::Hiccups && !is_detached)
             || reason.contains("io_timeout_seconds");
         if unjustified && self.checks.isr.is_active(volume, epoch) {
             return self

@@ -53,7 +53,7 @@ impl World {
 
     /// Called when a node has applied `state`. Checks it if no node has applied it before.
     pub(crate) fn check_committed(&mut self, state: &State) {
-        if metadata::generation::of(state.applied) < self.checks.recovery.generation() {
+        if self.checks.recovery.is_obsolete(metadata::generation::of(state.applied)) {
             // Former members may delete replicas that the recovered cluster still lists.
             let replicas = state.volumes.values().flat_map(|record| record.replicas.values());
             for replica in replicas.filter(|replica| replica.state == ReplicaState::Deleting) {
@@ -66,6 +66,7 @@ impl World {
                     self.checks.blocks[volume].rewind();
                 }
             }
+            return;
         }
         if state.applied <= self.checks.isr.applied {
             return;
@@ -101,6 +102,7 @@ impl World {
             active: false,
             intact: record.isr.clone(),
             nodes: BTreeMap::new(),
+            boots: BTreeMap::new(),
             left: BTreeMap::new(),
             granted: now,
             reconciled: None,
@@ -133,6 +135,7 @@ impl World {
                 replica.replica
             ));
         }
+        self.note_kept_members(record);
         let Some(known) = self.checks.isr.volumes.get_mut(&record.volume) else { return };
         let activated = active && !known.active;
         known.active = active;
@@ -310,6 +313,22 @@ impl World {
                 .collect();
             self.check_identical(volume, &held);
             self.check_resync_sets(volume, record, &held);
+        }
+    }
+
+    /// A member that stays in the ISR through a reboot, beside one that has not rebooted, is held to
+    /// every acknowledged write again (R9).
+    fn note_kept_members(&mut self, record: &Volume) {
+        for replica in record.replicas.values() {
+            let id = replica.replica;
+            let boot = self.drive(self.disk_with(index(replica.node), replica.pool)).boot();
+            let is_intact = boot == Some(replica.boot) && !self.checks.isr.has_failed(id);
+            let Some(known) = self.checks.isr.volumes.get_mut(&record.volume) else { return };
+            let is_renewed = known.boots.insert(id, replica.boot) != Some(replica.boot);
+            let stays = known.active && known.isr.contains(&id) && record.isr.contains(&id);
+            if is_renewed && is_intact && stays && known.lost.is_none() {
+                known.intact.insert(id);
+            }
         }
     }
 

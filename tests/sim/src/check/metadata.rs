@@ -38,6 +38,14 @@ impl Metadata {
         self.finalized = true;
     }
 
+    /// Forgets the history, because all logs have lost a part of it.
+    pub(super) fn roll_back(&mut self) {
+        self.leaders.clear();
+        self.entries.clear();
+        self.states.clear();
+        self.acknowledged.clear();
+    }
+
     /// The highest acknowledged index in the generation of `log`.
     #[must_use]
     pub fn acknowledged(&self, log: &RaftDisk) -> u64 {

@@ -76,6 +76,12 @@ impl Checks {
         self.newest = newest::History::default();
     }
 
+    /// Called when all Raft logs go back in time. Indexes and terms may then be used again.
+    pub(crate) fn all_logs_rolled_back(&mut self) {
+        self.recovery.roll_back();
+        self.metadata.roll_back();
+    }
+
     /// Index of a volume.
     #[must_use]
     pub fn volume(&self, id: VolumeId) -> Option<usize> {

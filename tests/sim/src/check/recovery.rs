@@ -6,6 +6,8 @@
 //!   not call intact, or whose salvage it warns of undoing, *and* that continues from a replica
 //!   outside the last committed ISR.
 //! - A former member is suspended soon after it can reach a recovered node.
+//! - After a rollback of all logs, nothing that they commit counts until the recovery. So `blocks` keeps
+//!   requiring every flushed write, however long the old logs become.
 //! - At the end of the run, every member takes part in the latest generation.
 //!
 //! Not checked: unflushed writes, since a recovery restarts every pod; and what former members would
@@ -72,10 +74,11 @@ impl World {
         }
     }
 
-    /// Whether node `n` has a log from before the latest recovery, and has not learned of that.
+    /// Whether node `n` has a log from before the latest recovery and has not learned of that, or
+    /// one of a generation whose logs were all rolled back.
     pub(crate) fn is_former_member(&self, n: usize) -> bool {
         let term = self.nodes[n].raft.term();
-        term > 0 && generation::of(term) < self.checks.recovery.generation()
+        term > 0 && self.checks.recovery.is_obsolete(generation::of(term))
     }
 
     pub(crate) fn check_former_members(&mut self) {

@@ -23,8 +23,18 @@ pub enum Accident {
 
 impl Accident {
     pub(super) fn random(nodes: usize, rng: &mut Rng) -> Self {
+        Self::from_dice(rng.below(12), nodes, rng)
+    }
+
+    /// Goes through all kinds as `turn` rises. Those that often do not apply come twice.
+    pub(super) fn in_turn(turn: u64, nodes: usize, rng: &mut Rng) -> Self {
+        const DICE: [u64; 8] = [0, 8, 2, 9, 3, 8, 6, 9];
+        Self::from_dice(DICE[turn as usize % DICE.len()], nodes, rng)
+    }
+
+    fn from_dice(dice: u64, nodes: usize, rng: &mut Rng) -> Self {
         let node = rng.below(nodes as u64) as usize;
-        match rng.below(12) {
+        match dice {
             0..2 => Self::LoseLog { node },
             2 => Self::RollBack { node, pool: false },
             3..6 => Self::RollBack { node, pool: true },

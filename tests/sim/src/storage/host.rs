@@ -91,11 +91,15 @@ impl Storage for Host {
         boot: BootId,
     ) -> Result<RecoveredPool, PoolError> {
         let disk = self.disk(path)?;
-        let store = disk.call(|answer| Request::Open { pool, boot, answer }).await?;
+        let mut store = disk.call(|answer| Request::Open { pool, boot, answer }).await?;
         Ok(RecoveredPool {
             stats: store.stats(),
             gauge: Arc::new(disk.clone()),
-            serve: Box::new(move |_| disk.send(Request::Serve(store))),
+            catalog: store.catalog().to_vec(),
+            serve: Box::new(move |_, refuse_new_epochs| {
+                store.refuse_new_epochs(refuse_new_epochs);
+                disk.send(Request::Serve(store));
+            }),
         })
     }
 

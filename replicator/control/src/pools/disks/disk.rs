@@ -184,14 +184,14 @@ impl Disk {
 
     /// Hands the claimed pool to the data thread. That happens under the view's lock, so that the
     /// pool's next error is recorded later.
-    pub(super) fn serve(&self, pool: RecoveredPool, boot: BootId) {
+    pub(super) fn serve(&self, pool: RecoveredPool, boot: BootId, refuse_new_epochs: bool) {
         self.view.send_modify(|view| {
             view.bytes = pool.stats.capacity;
             view.gauge = Some(pool.gauge);
             view.boot = boot;
             view.closed = None;
             view.history.opened(boottime());
-            (pool.serve)(&self.data);
+            (pool.serve)(&self.data, refuse_new_epochs);
         });
     }
 }

@@ -11,4 +11,5 @@ mod set;
 
 pub(super) use disk::{Disk, Origin};
 pub use error::DiskError;
+pub(crate) use open::may_be_ahead;
 pub(super) use set::{Disks, Entry};

@@ -8,13 +8,24 @@ use crate::pools::storage::Storage;
 use crate::raft::MetaHandle;
 use data::DataHandle;
 use futures::stream::{FuturesUnordered, StreamExt};
-use metadata::{Catalog, PoolInfo};
+use metadata::{Catalog, PoolInfo, Position, Suspension, Versions};
 use policy::pool::{Mismatch, mismatch};
 use runtime::timeout;
 use std::path::Path;
 use std::sync::Arc;
 use types::PoolId;
 use types::plant::{Bug, planted};
+
+/// Suspends this node if its log is older than the catalog at `position`. Returns whether that pool
+/// may have a history that the cluster lacks (R32).
+pub(crate) async fn may_be_ahead(meta: &MetaHandle, position: &Position) -> bool {
+    meta.expect(position).await;
+    let is_in_doubt = matches!(
+        meta.raft_status().suspended,
+        Some(Suspension::LogLost | Suspension::RolledBack | Suspension::Diverged)
+    );
+    is_in_doubt || (!meta.is_suspended() && meta.state().position().diverges_from(position))
+}
 
 impl Disks {
     /// Opens all disks at start-up, concurrently.
@@ -86,10 +97,12 @@ impl Disks {
 
     /// The added pools that the newest catalog names, if this node's Raft log is older (R30).
     async fn only_in_catalog(&self) -> Vec<PoolInfo> {
-        let mut newest = Catalog { applied: self.meta.state().applied, ..Catalog::default() };
+        let position = self.meta.state().position();
+        let mut newest = Catalog::default();
         for disk in self.all() {
             let found = Catalog::decode(&disk.data.catalog().await.unwrap_or_default());
             if let Ok(found) = found
+                && !position.includes(&found.position())
                 && found.applied > newest.applied
             {
                 newest = found;
@@ -173,10 +186,14 @@ impl Disks {
         let pool = self.storage.open(&path, id, boot).await?;
         let store::PoolStats { capacity, free, .. } = pool.stats;
         tracing::info!(pool = %id, path = disk.path(), capacity, free, "the pool is open");
+        // A catalog that this release does not support ends the daemon, and must change nothing.
+        let is_supported = Versions::SUPPORTED.check_encoded(&pool.catalog).is_ok();
+        let catalog = Catalog::decode(&pool.catalog).unwrap_or_default();
+        let refuse_new_epochs = is_supported && may_be_ahead(&self.meta, &catalog.position()).await;
         let _claims = self.claims.lock().await;
         if self.contains(disk) {
             self.set_removed(id, false);
-            disk.serve(pool, boot);
+            disk.serve(pool, boot, refuse_new_epochs);
         }
         Ok(())
     }

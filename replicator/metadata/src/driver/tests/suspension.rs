@@ -82,6 +82,51 @@ fn log_that_is_older_than_the_pool_is_noticed_without_a_leader() {
 }
 
 #[test]
+fn restored_log_that_has_outgrown_the_pool_is_noticed_even_after_a_restart() {
+    let mut cluster = Cluster::new(3, 0);
+    let leader = cluster.elect();
+    for node in 1..=3 {
+        let build = crate::Build::current();
+        cluster.must(leader, Command::RegisterNode(crate::NodeInfo { build, ..info(node) }));
+    }
+    for version in 2..=crate::ClusterVersion::LAST_COPY.0 {
+        cluster.must(leader, Command::FinalizeUpgrade { version: crate::ClusterVersion(version) });
+    }
+    let action = Command::RecordAction { volume: None, message: "action".into() };
+    let images = [1, 2, 3].map(|node| (node, image(&cluster, node)));
+    let before_image = cluster.state(leader).position();
+    cluster.must(leader, action.clone());
+    let catalog = cluster.state(leader).position();
+
+    (1..=3).for_each(|node| cluster.kill(node));
+    for (node, image) in images {
+        restore(&mut cluster, node, image);
+    }
+    let leader = cluster.elect();
+    (0..5).for_each(|_| _ = cluster.must(leader, action.clone()));
+    cluster.kill(leader);
+    cluster.start(leader).unwrap();
+    assert!(cluster.state(leader).applied > catalog.applied);
+    cluster.input(leader, Input::ExpectIndex(catalog.applied));
+    cluster.input(leader, Input::ExpectHistory(before_image));
+    assert_eq!(suspended(&cluster, leader), None);
+    cluster.input(leader, Input::ExpectHistory(catalog));
+    assert_eq!(suspended(&cluster, leader), Some(Suspension::LogLost));
+}
+
+#[test]
+fn pool_that_opens_after_a_rejoin_is_compared_with_the_new_log() {
+    let (mut cluster, _) = registered();
+    restore(&mut cluster, 2, LogContents::lost());
+    rejoin(&mut cluster, 1, 2);
+    let applied = cluster.state(2).applied;
+    for (catalog, expected) in [(applied, None), (applied + 1, Some(Suspension::LogLost))] {
+        cluster.input(2, Input::ExpectIndex(catalog));
+        assert_eq!(suspended(&cluster, 2), expected);
+    }
+}
+
+#[test]
 fn member_notices_that_the_others_lost_committed_entries() {
     let (mut cluster, old) = registered();
     cluster.kill(1);

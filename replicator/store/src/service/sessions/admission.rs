@@ -72,6 +72,11 @@ pub(super) fn check_hello(
     Ok(index)
 }
 
+/// Whether the session would seal `replica` at a later epoch.
+pub(super) fn is_new(pool: &Pool, replica: ReplicaIndex, hello: &Hello) -> bool {
+    hello.role != Role::Reader && hello.epoch > pool.state()[replica].attrs().sealed
+}
+
 /// Refuses an epoch that the replica's seal has superseded (R3).
 pub(super) fn check_epoch(
     state: &Attributes,

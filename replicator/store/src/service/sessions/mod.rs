@@ -116,6 +116,7 @@ pub(super) struct Sessions {
     replicas: BTreeMap<ReplicaIndex, Activity>,
     transfers: OwnershipTransfers,
     repairs: Repairs,
+    refuses_new_epochs: bool,
 }
 
 /// Sessions.
@@ -129,6 +130,10 @@ impl Sessions {
         }
     }
 
+    pub(super) fn refuse_new_epochs(&mut self, refuse: bool) {
+        self.refuses_new_epochs = refuse;
+    }
+
     pub(super) fn open(
         &mut self,
         pool: &Pool,
@@ -137,6 +142,10 @@ impl Sessions {
         out: &mut Vec<Output>,
     ) {
         match admission::check_hello(pool, hello, self.open.len()) {
+            Ok(replica) if self.refuses_new_epochs && admission::is_new(pool, replica, hello) => {
+                let reason = "the pool may be newer than the cluster's Raft log".to_owned();
+                refuse(id, WireError::Refused { reason }, out);
+            }
             Ok(replica) => {
                 let Hello { epoch, instance, process, role, .. } = *hello;
                 let engine = LeaseOwner { epoch, instance, process };

@@ -3,7 +3,7 @@
 use crate::clock::{SEC, Time};
 use crate::drive::DiskId;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
+use types::{BootId, Epoch, IsrVersion, NodeId, ReplicaId, VolumeId};
 
 /// How long an engine may keep reading from a former member, because it has not learned of the
 /// change.
@@ -20,6 +20,8 @@ pub(super) struct Known {
     pub(super) active: bool,
     pub(super) intact: BTreeSet<ReplicaId>,
     pub(super) nodes: BTreeMap<ReplicaId, NodeId>,
+    /// The boot id under which each replica was last admitted.
+    pub(super) boots: BTreeMap<ReplicaId, BootId>,
     pub(super) left: BTreeMap<ReplicaId, Time>,
     /// When the current epoch was granted.
     pub(super) granted: Time,

@@ -19,6 +19,10 @@ pub struct Recovery {
     /// The latest plan, until a node has applied it.
     plan: Option<Plan>,
     generation: u64,
+    /// The latest generation of which all logs were rolled back. Nothing that it commits afterwards counts.
+    rolled_back: Option<u64>,
+    /// The highest index in any catalog at that time, until an old log has passed it.
+    to_outgrow: Option<u64>,
     catalogs: BTreeMap<DiskId, u64>,
     pub(in crate::check) orphaned_by_salvage: BTreeSet<ReplicaId>,
 }
@@ -37,6 +41,29 @@ impl Recovery {
     /// The latest generation that any node has applied.
     pub(crate) fn generation(&self) -> u64 {
         self.generation
+    }
+
+    pub(in crate::check) fn roll_back(&mut self) {
+        self.rolled_back = Some(self.generation);
+        self.to_outgrow = self.catalogs.values().copied().max();
+    }
+
+    /// Whether all logs were rolled back, and the cluster has not been recovered since.
+    pub(crate) fn is_rolled_back(&self) -> bool {
+        self.rolled_back == Some(self.generation)
+    }
+
+    /// Whether `generation` has been superseded, or has to be.
+    pub(crate) fn is_obsolete(&self, generation: u64) -> bool {
+        generation < self.generation || self.rolled_back == Some(generation)
+    }
+
+    pub(crate) fn index_to_outgrow(&self) -> Option<u64> {
+        self.to_outgrow
+    }
+
+    pub(crate) fn outgrown(&mut self) {
+        self.to_outgrow = None;
     }
 
     /// The latest generation that has been announced.

@@ -128,7 +128,7 @@ async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
     holdfast(&lab, &["snapshot", "create", "monday", "--volume", "db"]).unwrap();
     lab.crash(2).unwrap();
     write(&lab, 1, &db, 2).await;
-    let applied = async || anyhow::Ok(lab.client(1)?.get_cluster().await?.applied_index);
+    let applied = async || anyhow::Ok(lab.client(1)?.get_cluster().await?.applied);
     let lost = applied().await.unwrap();
 
     let disk = |node| lab.layout.node_dir(node).join("disk");

@@ -106,6 +106,7 @@ fn restored_log_that_has_outgrown_the_pool_is_noticed_even_after_a_restart() {
     (0..5).for_each(|_| _ = cluster.must(leader, action.clone()));
     cluster.kill(leader);
     cluster.start(leader).unwrap();
+    cluster.tick(50);
     assert!(cluster.state(leader).applied > catalog.applied);
     cluster.input(leader, Input::ExpectIndex(catalog.applied));
     cluster.input(leader, Input::ExpectHistory(before_image));

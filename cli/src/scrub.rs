@@ -13,7 +13,7 @@ use serde_json::json;
 #[derive(Clone, Copy)]
 pub enum OnLoss {
     Report,
-    Accept,
+    Accept { force: bool },
 }
 
 pub async fn run(target: &Target, volume: &str, on_loss: OnLoss, output: Output) -> Result<()> {
@@ -47,7 +47,7 @@ pub async fn run(target: &Target, volume: &str, on_loss: OnLoss, output: Output)
     let scrub = async {
         match on_loss {
             OnLoss::Report => node.compare_replicas(id).await,
-            OnLoss::Accept => node.accept_loss(id).await,
+            OnLoss::Accept { force } => node.accept_loss(id, force).await,
         }
     };
     let result = progress.follow(target.observer(), TaskKind::Scrub, &found.name, scrub).await?;
@@ -103,7 +103,7 @@ fn show(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()>
         return Ok(());
     }
     anyhow::bail!(
-        "{} blocks of {id} are unreadable or corrupt on every replica: {places}; restore them from a backup, \
+        "{} blocks of {id} are unreadable or corrupt on every in-sync replica: {places}; restore them from a backup, \
          or run `holdfast volume accept-loss {id}`",
         found.unrepairable_blocks
     )

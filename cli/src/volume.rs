@@ -153,9 +153,14 @@ pub enum VolumeCommand {
     /// The volume is scrubbed first. Its lost blocks are then overwritten with zeros, so the files that
     /// contain them become readable, but wrong. Lost blocks of snapshots stay unreadable, and are no longer
     /// reported. The volume stays online.
+    ///
+    /// The command is refused while a replica is not in sync, because that replica may still have the blocks.
     AcceptLoss {
         /// Volume id, name or claim.
         volume: String,
+        /// Destroy the copies that a replica which is not in sync may have.
+        #[arg(long)]
+        force: bool,
     },
     /// Delete a volume and its data.
     Delete {
@@ -284,8 +289,8 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         VolumeCommand::Scrub { volume } => {
             scrub::run(target, &volume, OnLoss::Report, output).await
         }
-        VolumeCommand::AcceptLoss { volume } => {
-            scrub::run(target, &volume, OnLoss::Accept, output).await
+        VolumeCommand::AcceptLoss { volume, force } => {
+            scrub::run(target, &volume, OnLoss::Accept { force }, output).await
         }
         VolumeCommand::Delete { volume } => {
             let id = client.find_volume(&volume).await?.volume_id;

@@ -138,7 +138,7 @@ async fn a_lost_block_costs_only_that_block() {
     until("both losses are recorded", async || (losses(&one, &id).await == both).then_some(()))
         .await;
 
-    assert_eq!(one.accept_loss(&id).await.unwrap().unrepairable_blocks, 1);
+    assert_eq!(one.accept_loss(&id, false).await.unwrap().unrepairable_blocks, 1);
     assert_eq!(disk.read(4096, BLOCK).await.unwrap(), [0; BLOCK]);
     one.compare_replicas(&id).await.unwrap();
     assert_eq!(losses(&one, &id).await, []);

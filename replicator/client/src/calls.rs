@@ -482,15 +482,24 @@ impl Client {
         &self,
         volume_id: &str,
     ) -> Result<CompareReplicasResponse, Error> {
-        let request =
-            CompareReplicasRequest { volume_id: volume_id.to_owned(), accept_loss: false };
+        let request = CompareReplicasRequest {
+            volume_id: volume_id.to_owned(),
+            accept_loss: false,
+            force: false,
+        };
         call!(self, "CompareReplicas", Local, Duration::ZERO, control.compare_replicas, request)
     }
 
     /// Like [`Self::compare_replicas`], but also overwrites the volume's lost blocks with zeros, and stops
-    /// reporting those of its snapshots.
-    pub async fn accept_loss(&self, volume_id: &str) -> Result<CompareReplicasResponse, Error> {
-        let request = CompareReplicasRequest { volume_id: volume_id.to_owned(), accept_loss: true };
+    /// reporting those of its snapshots. Without `force`, that is refused while a replica that may have
+    /// those blocks is not in sync.
+    pub async fn accept_loss(
+        &self,
+        volume_id: &str,
+        force: bool,
+    ) -> Result<CompareReplicasResponse, Error> {
+        let request =
+            CompareReplicasRequest { volume_id: volume_id.to_owned(), accept_loss: true, force };
         call!(self, "CompareReplicas", Local, Duration::ZERO, control.compare_replicas, request)
     }
 

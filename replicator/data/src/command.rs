@@ -107,6 +107,8 @@ pub enum DataEvent {
         /// The change applies only if this is still the version of the ISR.
         isr_version: IsrVersion,
         add: InSync,
+        /// The replica's resync has met a bad block on a source.
+        met_damage: bool,
         /// Identifies the request in the answer.
         ticket: u64,
     },

@@ -73,7 +73,11 @@ pub enum IsrChange {
     /// Remove these replicas (R4).
     Shrink(Vec<ReplicaId>),
     /// Add this replica (R5), or record the new boot id of a member that lost nothing in a reboot (R10).
-    Grow(InSync),
+    Grow {
+        add: InSync,
+        /// Its resync has met a bad block on a source, so the ISR may lack data that another replica has (R37).
+        met_damage: bool,
+    },
 }
 
 /// The committed ISR of this engine's epoch.

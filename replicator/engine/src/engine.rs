@@ -85,6 +85,7 @@ use types::{Instant, IoError, REGION};
 ///     same_boot: true,
 ///     write_back: false,
 ///     checks: true,
+///     opening_mark: true,
 ///     unverified: false,
 ///     boot: Default::default(),
 ///     last_closed: Default::default(),
@@ -171,6 +172,7 @@ impl Engine {
                 check::suspect(cx, &(start..start + REGION));
             }
             Input::Lost { id, offset, action } => {
+                cx.resyncs.end_backoff();
                 foreground::submit_lost(cx, Requester::Frontend(id), offset, action)
             }
             Input::Snapshot { ticket, snapshot, grouped } => {

@@ -121,6 +121,7 @@ impl Link {
             }
             Request::SyncPoint { .. }
             | Request::PrepareSnapshot
+            | Request::OpeningMark
             | Request::Snapshots
             | Request::MarkIntent { .. }
             | Request::Changed { .. }

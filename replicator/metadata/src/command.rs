@@ -314,9 +314,9 @@ pub enum Command {
         /// The members to remove; at least one must remain.
         remove: Vec<ReplicaId>,
     },
-    /// Adds a replica to the ISR, unless the ISR already has the desired size. The replica must be
-    /// in sync (R5) and have all ready snapshots of the volume; it is recorded as a replica of each
-    /// of them.
+    /// Adds a replica to the ISR, unless the ISR already has the desired size and needs none of its
+    /// blocks (R37). The replica must be in sync (R5) and have all ready snapshots of the volume; it is
+    /// recorded as a replica of each of them.
     ///
     /// From cluster version 3, it also records the new boot id of a member that the engine has kept
     /// through a reboot (R10). The ISR and its version then stay as they are.
@@ -327,6 +327,9 @@ pub enum Command {
         /// The version that the proposer saw.
         isr_version: IsrVersion,
         add: InSync,
+        /// Its resync has met a bad block on a source, which sets [`Volume::needs_scrub`].
+        #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+        met_damage: bool,
     },
 
     /// Starts one attempt to take a snapshot of a live volume (R26). Idempotent by name: a ready
@@ -509,6 +512,9 @@ pub enum Command {
     /// Updates [`Volume::losses`], and has the volume's relatives check the blocks that are newly lost.
     /// It replaces [`Self::RecordLoss`].
     ReportLoss { volume: VolumeId, report: crate::LossReport },
+    /// Clears [`Volume::needs_scrub`]. The members of this ISR have been scrubbed completely, and what they
+    /// have lost is recorded.
+    Scrubbed { volume: VolumeId, epoch: Epoch, isr_version: IsrVersion },
 }
 
 impl Command {
@@ -534,7 +540,9 @@ impl Command {
             Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
                 ClusterVersion::INTEGRITY
             }
-            Self::ReportLoss { .. } => ClusterVersion::LAST_COPY,
+            Self::GrowIsr { met_damage: true, .. } | Self::ReportLoss { .. } | Self::Scrubbed { .. } => {
+                ClusterVersion::LAST_COPY
+            }
             _ => ClusterVersion::FIRST,
         }
     }

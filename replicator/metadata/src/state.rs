@@ -308,6 +308,10 @@ pub struct Volume {
     /// The first volume of the line that it was cloned or restored from. That volume may no longer exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<VolumeId>,
+    /// The replicas that are to stay may lack a block that another one has. None is deleted before a
+    /// complete scrub has repaired or recorded such blocks (R37).
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub needs_scrub: bool,
 }
 
 /// The return of a volume to one of its snapshots.

@@ -102,6 +102,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::Detach { volume, epoch, .. }
         | Command::ShrinkIsr { volume, epoch, .. }
         | Command::GrowIsr { volume, epoch, .. }
+        | Command::Scrubbed { volume, epoch, .. }
         | Command::ConfirmShare { volume, epoch, .. }
         | Command::AllowMigration { volume, epoch }
         | Command::Reverted { volume, epoch, .. }

@@ -138,7 +138,7 @@ impl Shortage {
 
 /// Whether `replica` has never had the volume's data, so that deleting it loses only work.
 pub(crate) fn is_new(volume: &Volume, replica: &Replica) -> bool {
-    !volume.is_replicated() || (replica.sealed == Epoch(0) && replica.left.is_none())
+    !volume.is_replicated() || replica.is_new()
 }
 
 /// Whether `replica` has yet to receive data, from a resync or an import.

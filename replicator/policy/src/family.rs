@@ -72,7 +72,8 @@ impl<'s> Family<'s> {
         });
         let best = reported.max_by_key(|(_, _, share)| share.most);
         let Some((own, pool, share)) = best else { return family };
-        if state.version < ClusterVersion::INTEGRITY {
+        // Before that version, nothing would verify the blocks of a seed (R37).
+        if state.version < ClusterVersion::LAST_COPY {
             return family;
         }
 

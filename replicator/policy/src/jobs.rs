@@ -10,6 +10,7 @@ mod tests;
 use crate::capacity::is_new;
 use crate::family::arriving;
 use crate::liveness::STALL_THRESHOLD;
+use crate::replace::awaits_scrub;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
 use metadata::{
@@ -52,6 +53,8 @@ pub enum Kind {
     Move,
     Drain,
     Merge,
+    /// The scrub that precedes the deletion of a surplus replica.
+    Scrub,
     /// The restore of a backup, or the import of an image.
     Restore,
     Revert,
@@ -72,6 +75,7 @@ impl Kind {
             Self::Move => "move",
             Self::Drain => "drain",
             Self::Merge => "merge",
+            Self::Scrub => "scrub",
             Self::Restore => "restore",
             Self::Revert => "revert",
             Self::Expansion => "expansion",
@@ -393,6 +397,7 @@ fn jobs_of(
         (Kind::Expansion, is_served && is_live && volume.reserved() > volume.size),
         // A replica that a salvage may need is kept on purpose.
         (Kind::Deletion, (is_served || !is_live) && volume.replicas.values().any(is_deleting)),
+        (Kind::Scrub, is_served && awaits_scrub(state, volume)),
         (Kind::Backup, is_live && (1..unix_ms).contains(&due)),
     ];
     let mut jobs = Vec::new();

@@ -8,6 +8,9 @@
 //! being moved (`leaving`) remains a full ISR member, but no longer counts towards the desired
 //! number.
 //!
+//! A surplus replica that may have the last intact copy of a block is kept (R37). It is resynced like
+//! any other, and joins the ISR, whose scrub then repairs the other members from it.
+//!
 //! Only an engine can rebuild a replica. A detached volume is therefore attached internally, on a
 //! node with an in-sync replica, for as long as the rebuild takes ([`Action::RebuildOffline`];
 //! docs/decisions/0011-replacing-replicas.md, docs/decisions/0019-detached-volumes.md). If its
@@ -212,12 +215,23 @@ pub fn blocked(
 }
 
 /// Whether the offline rebuild of `volume` has nothing left to do, according to the local state:
-/// the desired number of replicas are in sync, or none of the others can be rebuilt now.
+/// the desired number of replicas are in sync, or none of the others can be rebuilt now, and no surplus
+/// replica waits for its engine.
 #[must_use]
 pub fn offline_rebuild_done(state: &State, volume: VolumeId) -> bool {
     let Some(volume) = state.volumes.get(&volume) else { return true };
     let view = View { state, volume };
-    !volume.is_replicated() || view.staying() >= volume.repl as usize || !view.has_target()
+    let is_rebuilt = view.staying() >= volume.repl as usize || !view.has_target();
+    !volume.is_replicated() || (is_rebuilt && !view.surplus_needs_engine())
+}
+
+/// Whether the deletion of a surplus replica of `volume` waits for a complete scrub (R37).
+#[must_use]
+pub fn awaits_scrub(state: &State, volume: &Volume) -> bool {
+    let view = View { state, volume };
+    let repl = volume.repl as usize;
+    let kept = view.replicas().filter(|replica| state.may_have_last_copy(volume, replica));
+    volume.needs_scrub && view.staying() >= repl && kept.count() > repl
 }
 
 /// How well a pool suits the replicas of a volume. Greater is better, and the first field decides.
@@ -243,6 +257,14 @@ struct View<'s> {
 impl<'s> View<'s> {
     fn replicas(self) -> impl Iterator<Item = &'s Replica> {
         self.volume.replicas.values()
+    }
+
+    /// The replicas that still exist, and of which no block is needed (R37).
+    fn deletable(self) -> impl Iterator<Item = &'s Replica> {
+        self.replicas().filter(move |replica| {
+            replica.state != ReplicaState::Deleting
+                && !self.state.may_have_last_copy(self.volume, replica)
+        })
     }
 
     fn up(self, node: NodeId) -> bool {
@@ -297,6 +319,13 @@ impl<'s> View<'s> {
         is_fenced || secure < repl
     }
 
+    /// Whether a surplus replica is kept until an engine has resynced it, or has scrubbed the volume.
+    fn surplus_needs_engine(self) -> bool {
+        let mut targets = arriving(self.state, self.volume);
+        awaits_scrub(self.state, self.volume)
+            || targets.any(|replica| self.state.may_have_last_copy(self.volume, replica))
+    }
+
     /// Whether a replica is outside the ISR but could be resynced now, or as soon as it has been
     /// created.
     fn has_target(self) -> bool {
@@ -326,8 +355,14 @@ impl<'s> View<'s> {
             if let Some(action) = self.remove_surplus(staying, targets) {
                 return Some(action);
             }
-            if self.release_needs_attach() {
+            if let Some(action) = self.pause_or_resume(targets) {
+                return Some(action);
+            }
+            if self.release_needs_attach() || (self.surplus_needs_engine() && self.is_unused()) {
                 return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
+            }
+            if awaits_scrub(self.state, self.volume) {
+                return None;
             }
             return self.relocate(targets);
         }
@@ -351,6 +386,9 @@ impl<'s> View<'s> {
     /// if it is still empty, or if its pool needs the space back.
     /// A node that is down is judged by its last report, so that the pause precedes its return.
     fn pause_or_resume(self, targets: &Targets<'_>) -> Option<Action> {
+        if self.replicas().all(|replica| self.in_isr(replica)) {
+            return None;
+        }
         // A new leader must not take missing reports as a sign of health.
         targets.data_of(self.volume)?;
         let Volume { volume, isr_version, .. } = *self.volume;
@@ -449,6 +487,7 @@ impl<'s> View<'s> {
         }
         let needed = self.has_target()
             || self.release_needs_attach()
+            || self.surplus_needs_engine()
             || self.missing(gone, targets).is_some();
         needed.then_some(action)
     }
@@ -465,8 +504,7 @@ impl<'s> View<'s> {
     fn remove_surplus(self, staying: usize, targets: &Targets<'_>) -> Option<Action> {
         let volume = self.volume.volume;
         let isr_version = self.volume.isr_version;
-        let surplus = |r: &&Replica| !self.in_isr(r) && r.state != ReplicaState::Deleting;
-        if let Some(Replica { replica, .. }) = self.replicas().find(surplus).copied() {
+        if let Some(Replica { replica, .. }) = self.deletable().find(|r| !self.in_isr(r)).copied() {
             return Some(Action::Remove { volume, replica, isr_version });
         }
         if !matches!(self.volume.attachment, Attachment::Attached { .. } | Attachment::Detached) {
@@ -493,7 +531,7 @@ impl<'s> View<'s> {
             let others = self.replicas().filter(|other| other.replica != r.replica);
             others.filter(|other| self.is_secure(other)).count() >= self.volume.repl as usize
         };
-        let all = self.replicas().filter(dispensable).filter(enough);
+        let all = self.deletable().filter(dispensable).filter(enough);
         let released = all.min_by_key(order)?;
         if targets.is_followed(self.volume, released) {
             return None;

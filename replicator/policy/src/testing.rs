@@ -209,7 +209,7 @@ impl Cluster {
         let epoch = self.state.volumes[&VOLUME].epoch;
         let isr_version = self.isr_version();
         let add = self.as_in_sync(replica(node));
-        self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add });
+        self.done(Command::GrowIsr { volume: VOLUME, epoch, isr_version, add, met_damage: false });
     }
 
     /// Begins to take a snapshot of [`VOLUME`].

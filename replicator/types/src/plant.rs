@@ -151,6 +151,14 @@ pub enum Bug {
     RecordRevertFirst,
     /// The source of a migration acknowledges a write after the hand-over, as it does a flush (R36).
     AckAfterHandOver,
+    /// A replica outside the ISR is deleted although the others have lost blocks (R37).
+    DeleteDespiteLoss,
+    /// A replica is deleted in favour of a seeded one that no scrub has read (R37).
+    TrustSeed,
+    /// A resync marks a block as lost whenever no checksum confirms the target's copy (R37).
+    MarkIntactAsLost,
+    /// A loss is accepted while a replica that may have the block is absent (R37).
+    AcceptWithoutReplica,
 }
 
 impl Bug {
@@ -219,6 +227,10 @@ impl Bug {
         (Self::GroupWithoutBarriers, "group-without-barriers"),
         (Self::RecordRevertFirst, "record-revert-first"),
         (Self::AckAfterHandOver, "ack-after-hand-over"),
+        (Self::DeleteDespiteLoss, "delete-despite-loss"),
+        (Self::TrustSeed, "trust-seed"),
+        (Self::MarkIntactAsLost, "mark-intact-as-lost"),
+        (Self::AcceptWithoutReplica, "accept-without-replica"),
     ];
 }
 

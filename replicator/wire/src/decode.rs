@@ -320,7 +320,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
     let (accepted, ok): (&str, fn(usize) -> bool) = match fields.kind {
         kind::HELLO => ("144", |len| len == HELLO_LEN),
         kind::PROBE => ("10240", |len| len == PROBE_LEN),
-        kind::MARK_ISR => ("44", |len| len == IsrMark::LEN),
+        kind::MARK_ISR | kind::MARK => ("44", |len| len == IsrMark::LEN),
         kind::SEALED => ("32", |len| len == 32),
         kind::WRITE | kind::DATA => ("1 to 1048576", |len| len > 0 && len <= MAX_PAYLOAD),
         kind::REGIONS => {
@@ -364,16 +364,16 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::PREPARE_SNAPSHOT => {
+        kind::SEAL..=kind::OPENING_MARK => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
             Ok(Frame::Request { seq: fields.seq, request: decode_request(fields, payload)? })
         }
-        kind::SEALED..=kind::BLOCKS => {
+        kind::SEALED..=kind::MARK => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 31, 64 to 73, 128")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 32, 64 to 74, 128")),
     }
 }
 
@@ -423,9 +423,8 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::DISCARD => Request::Discard { offset: fields.a, len: fields.b, era },
         kind::WRITE_ZEROES => Request::WriteZeroes { offset: fields.a, len: fields.b, era },
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
-        kind::MARK_ISR => Request::MarkIsr(IsrMark::from_bytes(&core::array::from_fn(|at| {
-            payload.as_slice()[at]
-        }))),
+        kind::MARK_ISR => Request::MarkIsr(isr_mark(&payload)),
+        kind::OPENING_MARK => Request::OpeningMark,
         kind::PING => Request::Ping,
         kind::PREPARE_SNAPSHOT => Request::PrepareSnapshot,
         kind::CLOSE_ERA => Request::CloseEra { era },
@@ -489,6 +488,10 @@ fn snapshot(payload: &Buf) -> SnapshotId {
     SnapshotId::from_bytes(id_at(payload.as_slice(), 0))
 }
 
+fn isr_mark(payload: &Buf) -> IsrMark {
+    IsrMark::from_bytes(&core::array::from_fn(|at| payload.as_slice()[at]))
+}
+
 fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
     Ok(match fields.kind {
         kind::SEALED => {
@@ -505,10 +508,12 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                 clean: fields.small & 2 != 0,
                 checks: fields.small & 8 != 0,
                 unverified: fields.small & 16 != 0,
+                opening_mark: fields.small & 32 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),
             })
         }
         kind::DONE => Reply::Done,
+        kind::MARK => Reply::Mark(isr_mark(&payload)),
         kind::PONG => Reply::Pong { stalled_ms: fields.a, available: fields.b },
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },

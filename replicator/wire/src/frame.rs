@@ -80,6 +80,7 @@ pub(crate) mod kind {
     pub const REPAIR_CHECKSUM: u8 = 29;
     pub const DIFFERENCES: u8 = 30;
     pub const PREPARE_SNAPSHOT: u8 = 31;
+    pub const OPENING_MARK: u8 = 32;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -90,6 +91,7 @@ pub(crate) mod kind {
     pub const DIRTY_BITMAP: u8 = 71;
     pub const PONG: u8 = 72;
     pub const BLOCKS: u8 = 73;
+    pub const MARK: u8 = 74;
     /// Acknowledges `a` markers. It is consumed by the decoder.
     pub const ACK: u8 = 127;
     pub const PROBE: u8 = 128;
@@ -302,6 +304,7 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         Request::MarkIsr(mark) => {
             (Fields { kind: kind::MARK_ISR, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
+        Request::OpeningMark => (Fields { kind: kind::OPENING_MARK, ..none }, None),
         Request::PrepareSnapshot => (Fields { kind: kind::PREPARE_SNAPSHOT, ..none }, None),
         Request::Ping => (Fields { kind: kind::PING, ..none }, None),
         Request::CloseEra { era } => (Fields { kind: kind::CLOSE_ERA, era: era.0, ..none }, None),
@@ -407,7 +410,8 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
                 | u8::from(info.clean) << 1
                 | u8::from(info.write_back) << 2
                 | u8::from(info.checks) << 3
-                | u8::from(info.unverified) << 4;
+                | u8::from(info.unverified) << 4
+                | u8::from(info.opening_mark) << 5;
             let fields =
                 Fields { kind: kind::SEALED, small, a: info.epoch.0, b: info.size, ..none };
             (fields, Some(payload.freeze()))
@@ -454,6 +458,9 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
                 chunk[16..].copy_from_slice(&held.size.to_le_bytes());
             }
             (Fields { kind: kind::HELD, ..none }, Some(payload.freeze()))
+        }
+        Reply::Mark(mark) => {
+            (Fields { kind: kind::MARK, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
         Reply::Failed(error) => encode_error(error),
     }

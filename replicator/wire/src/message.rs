@@ -92,6 +92,10 @@ pub enum Request {
     /// Durably records which replicas are in sync, unless the replica has a later mark (R30). The
     /// mark must be of the session's epoch.
     MarkIsr(IsrMark),
+    /// Asks for the ISR mark that the replica had when its pool was opened. A block without a checksum has
+    /// not been written since, so each replica in that mark has its flushed content (R37). It needs
+    /// [`SealInfo::opening_mark`].
+    OpeningMark,
     /// Never waits for the disk. Its reply renews the lease (R8).
     Ping,
     /// Reports that `era` of the session's epoch is complete and synced on every ISR member. The
@@ -189,10 +193,10 @@ pub enum Request {
     },
     /// Overwrites one damaged or unverified block in place, for all snapshots and clones that share it.
     /// It does nothing if the block is verified, and is refused if `data` contradicts a trusted checksum.
-    /// It therefore changes no content, and belongs to no era.
+    /// It therefore changes no content, and belongs to no era. The reply follows when the block is durable.
     Repair { snapshot: Option<SnapshotId>, offset: u64, data: Buf },
-    /// Gives an unverified block the checksum that another replica has for it. It does nothing to any
-    /// other block.
+    /// Gives an unverified or lost block the checksum that another replica has for it. It does nothing to
+    /// any other block.
     RepairChecksum { snapshot: Option<SnapshotId>, offset: u64, crc: u32 },
     /// Like a write of one block, after which reads of that block fail until it is overwritten.
     MarkLost { offset: u64, era: Era },
@@ -228,6 +232,8 @@ pub struct SealInfo {
     pub write_back: bool,
     /// Whether the replica supports [`Request::Check`] and the other requests that are newer than 0.3.0.
     pub checks: bool,
+    /// Whether the replica supports [`Request::OpeningMark`], which 0.4.0 does not.
+    pub opening_mark: bool,
     /// Whether [`Request::Unverified`] would list any region.
     pub unverified: bool,
     /// Size of the replica in bytes.
@@ -379,6 +385,8 @@ pub enum Reply {
     Blocks(Vec<Block>),
     /// To [`Request::Snapshots`], oldest first.
     Snapshots(Vec<StoredSnapshot>),
+    /// To [`Request::OpeningMark`]. It lists no replica if the mark says nothing about the present content.
+    Mark(IsrMark),
     /// The request failed.
     Failed(WireError),
 }

@@ -84,8 +84,6 @@ impl World {
                 self.counters.count(Counter::AllLogsLost, 1);
                 members.into_iter().for_each(|n| self.lose_log(n));
             }
-            // Bit rot in an image could not be undone.
-            Accident::RollBack { pool: true, .. } if !self.rotten.is_empty() => return false,
             Accident::RollBack { node, pool } => {
                 self.accident.enter(Stage::Imaged(vec![self.back_up(node, pool)]));
             }

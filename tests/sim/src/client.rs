@@ -16,7 +16,7 @@ use crate::content::{Stamp, parse, payload};
 use crate::counters::Counter;
 use crate::data::Work;
 use crate::event::Event;
-use crate::plan::Trigger;
+use crate::plan::{Theme, Trigger};
 use crate::world::World;
 use core::ops::Range;
 use core::time::Duration;
@@ -175,6 +175,14 @@ impl World {
             }
             _ => (write(false), BlockOp::WriteZeroes { offset: begin, len: some, fua: false }),
         };
+        // Most bad blocks would be overwritten before anything else happens to them.
+        if let Kind::Write { block, count, .. } = kind
+            && self.plan.theme == Theme::BadSectors
+            && !self.healing
+            && self.checks.last_copy.watches(self.checks.volumes[volume], block..block + count)
+        {
+            return;
+        }
         let zeros = matches!(op, BlockOp::Discard { .. } | BlockOp::WriteZeroes { .. });
         self.submit(client, id, epoch, kind, zeros, op);
     }
@@ -205,6 +213,9 @@ impl World {
         let volume = self.clients[client].volume;
         let n = self.clients[client].node;
         let diverted = self.is_diverted(client);
+        if let Kind::Write { block, count, .. } = kind {
+            self.checks.last_copy.overwritten(self.checks.volumes[volume], block..block + count);
+        }
         let blocks = &mut self.checks.blocks[volume];
         match &kind {
             Kind::Write { .. } if diverted => {}

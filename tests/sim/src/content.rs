@@ -2,9 +2,10 @@
 //! data can all be detected.
 //!
 //! Each 512-byte sector repeats a 32-byte stamp: magic, volume, block, epoch, write number, client,
-//! and a CRC32C of those. Writes are numbered in submission order. All fully written blocks
-//! therefore have the same CRC32C, as database pages may, so code that compares blocks by CRC32C
-//! cannot tell them apart.
+//! and a checksum of those. Writes are numbered in submission order.
+//!
+//! In even blocks that checksum is a CRC32C. All their versions therefore have the same CRC32C, as database
+//! pages may, so code that compares blocks by CRC32C cannot tell them apart. Odd blocks are ordinary data.
 
 use core::fmt;
 use types::{BLOCK, Buf, BufMut, crc32c};
@@ -41,10 +42,15 @@ impl Stamp {
         bytes[12..16].copy_from_slice(&self.epoch.to_le_bytes());
         bytes[16..24].copy_from_slice(&self.write.to_le_bytes());
         bytes[24..CRC].copy_from_slice(&self.client.to_le_bytes());
-        let crc = crc32c(&bytes[..CRC]);
+        let crc = checksum(&bytes[..CRC], self.block);
         bytes[CRC..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
+}
+
+fn checksum(fields: &[u8], block: u32) -> u32 {
+    let crc = crc32c(fields);
+    if block.is_multiple_of(2) { crc } else { crc.wrapping_mul(0x9e37_79b9) }
 }
 
 /// The content of one block, as the numbers of the writes found in it; 0 is zeros.
@@ -143,7 +149,7 @@ fn parse_sector(sector: &[u8], volume: u32, block: u32) -> Result<u64, ForeignDa
     }
     let word =
         |at: usize| u32::from_le_bytes([first[at], first[at + 1], first[at + 2], first[at + 3]]);
-    if word(0) != MAGIC || word(CRC) != crc32c(&first[..CRC]) {
+    if word(0) != MAGIC || word(CRC) != checksum(&first[..CRC], word(8)) {
         return Err(ForeignData::Garbage);
     }
     if (word(4), word(8)) != (volume, block) {
@@ -163,7 +169,8 @@ mod tests {
         let mut bytes = data.as_slice()[4096..].to_vec();
         assert_eq!(parse(&bytes, 1, 8), Ok(Content::Whole(99)));
         let other = payload(Stamp { write: 100, ..stamp }, 2);
-        assert_eq!(crc32c(other.as_slice()), crc32c(data.as_slice()));
+        assert_eq!(crc32c(&other.as_slice()[4096..]), crc32c(&bytes));
+        assert_ne!(crc32c(&other.as_slice()[..4096]), crc32c(&data.as_slice()[..4096]));
         assert!(parse(&bytes, 1, 7).is_err());
         assert!(parse(&bytes, 2, 8).is_err());
         bytes[512..1024].fill(0);

@@ -101,6 +101,12 @@ pub enum Counter {
     NoSpace,
     /// Losses of unflushed writes that the guarantees allow.
     Losses,
+    /// Blocks that a resync marked as lost.
+    LostMarkers,
+    /// Blocks that only a replica outside the ISR had, and that it brought back.
+    SuppliedBlocks,
+    /// Lost blocks that an administrator accepted.
+    AcceptedBlocks,
     /// Simulated time, as [`crate::clock::Time`]. Must stay last: it determines the array's length.
     Time,
 }

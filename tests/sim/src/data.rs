@@ -312,16 +312,6 @@ impl World {
         }
     }
 
-    /// A resync has met a damaged block of which no other copy can be reached. The checkers know no lost
-    /// blocks, so the damage is undone and the resync fails instead.
-    fn avert_loss(&mut self, n: usize, volume: VolumeId, link: LinkId, seq: u64) {
-        self.undo_all_damage();
-        let reply = Reply::Failed(WireError::Refused { reason: "no block may be lost".into() });
-        if let Some(data) = self.data_mut(n) {
-            data.work.push_back(Work::Engine(volume, EngineInput::Reply { link, seq, reply }));
-        }
-    }
-
     /// Handles a connection that was closed or broken, as seen from `side`.
     pub(crate) fn conn_lost(&mut self, conn: ConnId, side: usize) {
         let Some(found) = self.net.conns.get_mut(&conn) else { return };
@@ -530,7 +520,7 @@ impl World {
                     Request::Snapshot { .. } | Request::Revert { .. } => {
                         self.trigger(Trigger::Snapshotting)
                     }
-                    Request::MarkLost { .. } => return self.avert_loss(n, id, link, seq),
+                    Request::MarkLost { .. } => self.counters.count(Counter::LostMarkers, 1),
                     Request::Ping if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)

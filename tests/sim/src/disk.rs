@@ -7,7 +7,7 @@
 
 use crate::rng::Rng;
 pub use kit::disk::BlockData;
-use kit::disk::{Disk, Lie, SECTOR, fill};
+use kit::disk::{Disk, Lie, fill};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BLOCK, Buf, BufMut};
 
@@ -48,12 +48,6 @@ pub struct SimDisk {
     blocks: Disk,
     /// Blocks that cannot be read until they are written.
     unreadable: BTreeSet<u32>,
-    /// The markers that the store wrote in place of unreadable blocks when it copied them, by
-    /// destination. Reads return the marker until the fault is healed, which also restores the
-    /// original data there.
-    lost: BTreeMap<u32, Buf>,
-    /// The original data of those unreadable blocks, by source.
-    originals: BTreeMap<u32, BlockData>,
     /// How many of the next writes fail.
     pub write_errors: u32,
     /// How many of the next syncs fail.
@@ -117,12 +111,12 @@ impl SimDisk {
             return Err(EIO);
         }
         if blocks == 1
-            && let Some(buf) = self.lost.get(&first).or_else(|| self.blocks.block(first))
+            && let Some(buf) = self.blocks.block(first)
         {
             return Ok(buf.clone());
         }
         let mut out = BufMut::with_len(len);
-        fill(&mut out, offset, |block| self.lost.get(&block).or_else(|| self.blocks.block(block)));
+        fill(&mut out, offset, |block| self.blocks.block(block));
         Ok(out.freeze())
     }
 
@@ -131,30 +125,11 @@ impl SimDisk {
             let at = block as usize * BLOCK as usize;
             let contents = data.map(|data| data.slice(at..at + BLOCK as usize));
             let block = index(offset) as u32 + block;
-            let contents = self.keep_lost(block, contents);
             if !self.unreadable.is_empty() {
                 self.unreadable.remove(&block);
             }
             self.blocks.write_block(block, contents, durable);
         }
-    }
-
-    /// Returns the data to store in `block`. For a lost-block marker, these are the original data.
-    fn keep_lost(&mut self, block: u32, contents: BlockData) -> BlockData {
-        let lost = |buf: &Buf| store::lost_block_offset(&buf.as_slice()[..SECTOR]);
-        let Some((buf, place)) = contents.as_ref().and_then(|buf| Some((buf, lost(buf)?))) else {
-            self.lost.remove(&block);
-            return contents;
-        };
-        let place = index(place) as u32;
-        let unreadable = self.unreadable.contains(&place);
-        if unreadable || !self.originals.contains_key(&place) {
-            self.originals.insert(place, self.blocks.block(place).cloned());
-        }
-        if unreadable || self.lost.values().any(|other| lost(other) == lost(buf)) {
-            self.lost.insert(block, buf.clone());
-        }
-        self.originals.get(&place).cloned().flatten()
     }
 
     /// What a sync that begins now will cover.
@@ -251,6 +226,12 @@ impl SimDisk {
         self.unreadable.insert(index(offset) as u32);
     }
 
+    /// Whether a read of the block at `offset` would fail although the disk works.
+    #[must_use]
+    pub fn is_unreadable(&self, offset: u64) -> bool {
+        self.unreadable.contains(&(index(offset) as u32))
+    }
+
     /// Makes redundant metadata below `end` unreadable: a superblock, and one page of some pairs of
     /// equal checksum pages. They are recognised by their magic. Returns false if there are none.
     pub fn damage_metadata_mirror(&mut self, end: u64, rng: &mut Rng) -> bool {
@@ -316,15 +297,8 @@ impl SimDisk {
         store.verifies(offset, |at| self.read(at, BLOCK as usize).ok())
     }
 
-    /// Makes the unreadable blocks readable again, with their data.
-    pub fn heal_sectors(&mut self) {
-        self.unreadable.clear();
-        self.lost.clear();
-    }
-
-    /// Clears all errors.
+    /// Ends the errors that pass. A bad sector stays until it is written.
     pub fn heal(&mut self) {
-        self.heal_sectors();
         self.write_errors = 0;
         self.sync_errors = 0;
     }

@@ -1,7 +1,9 @@
 //! Injects and heals the faults of a plan.
 
+mod damage;
 mod state;
 
+pub use damage::Damage;
 pub use state::Rotten;
 
 use crate::clock::{MS, SEC, Time};
@@ -14,7 +16,6 @@ use crate::node::{Death, Node, index};
 use crate::plan::{Fault, Kind, Target, Traffic, Trigger};
 use crate::rng::Rng;
 use crate::world::World;
-use types::{BLOCK, Buf};
 
 impl World {
     fn paths(&self, kind: Kind) -> Vec<(usize, usize)> {
@@ -130,6 +131,11 @@ impl World {
         let attached = volume.attachment.attached_node()?;
         match target {
             Target::AttachedNode => Some(index(attached)),
+            Target::Survivor => {
+                let members = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+                let mut nodes = members.map(|replica| index(replica.node));
+                nodes.find(|n| self.nodes[*n].is_running(self.now))
+            }
             _ => volume
                 .isr
                 .iter()
@@ -277,9 +283,11 @@ impl World {
             Kind::WriteError { node } => self.drive_of_fault(node, number).disk.write_errors += 1,
             Kind::SyncError { node } => self.drive_of_fault(node, number).disk.sync_errors += 1,
             Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(number, true),
-            Kind::ReadError { node, pick } | Kind::Rot { node, pick } => {
-                let at = self.disk_of_fault(node, number);
-                return self.damage(number, at, pick, matches!(fault.kind, Kind::Rot { .. }));
+            Kind::ReadError { node, pick } => {
+                return self.damage(self.disk_of_fault(node, number), pick, Damage::Unreadable);
+            }
+            Kind::Rot { node, pick } => {
+                return self.damage(self.disk_of_fault(node, number), pick, Damage::Rot);
             }
             Kind::MetaError { node, pick } => {
                 if self.nodes[node].process.is_none() || self.nodes[node].kept.is_some() {
@@ -395,8 +403,8 @@ impl World {
                 self.drive_of_fault(node, number).disk.sync_errors = 0;
             }
             Kind::DiskOutage { .. } | Kind::BackingFull { .. } => self.set_disks(number, false),
-            Kind::ReadError { node, .. } => self.own_disk(self.disk_of_fault(node, number)).heal(),
-            Kind::Rot { .. } => self.repair(|rotten| rotten.fault == number),
+            // Only a write cures these.
+            Kind::ReadError { .. } | Kind::Rot { .. } => {}
             Kind::Swap { node, .. } => self.swap_back(node),
             Kind::Accident(accident) => self.end_accident(accident),
             Kind::Image { node } => self.restore(node),
@@ -440,7 +448,6 @@ impl World {
         for number in 0..self.plan.faults.len() {
             self.end_fault(number);
         }
-        self.repair(|_| true);
         for n in 0..self.nodes.len() {
             self.disks(n).for_each(|at| self.own_disk(at).heal());
             let node = &mut self.nodes[n];
@@ -488,123 +495,6 @@ impl World {
         let process = self.nodes[n].process.as_ref();
         let attached = process.and_then(|process| process.data.volumes.get(&volume.volume));
         attached.is_some_and(|attached| !attached.engine.is_flushed())
-    }
-
-    /// Damages blocks of the replicas on a disk whose volumes have another in-sync replica.
-    fn damage(&mut self, number: usize, at: DiskId, pick: u64, rot: bool) -> bool {
-        let Some(state) = self.newest_state() else { return false };
-        if self.store(at).is_none() || !self.rotten.is_empty() {
-            return false;
-        }
-        // The store does not verify a read if a write to its block outlasts 32 reads of it
-        // (docs/reliability.md).
-        if rot && self.drive(at).slow > 0 {
-            return false;
-        }
-        let pool = self.pool_id(at);
-        let mut rng = Rng::new(pick, 2);
-        let mut done = false;
-        let mut reads = Vec::new();
-        for record in state.volumes.values() {
-            let Some(volume) = self.checks.volume(record.volume) else { continue };
-            let here = record
-                .replicas
-                .values()
-                .find(|r| r.pool == pool && record.isr.contains(&r.replica));
-            let Some(replica) = here.map(|r| r.replica).filter(|_| record.isr.len() > 1) else {
-                continue;
-            };
-            let written: Vec<u32> = self.checks.blocks[volume].written().collect();
-            let most = if rng.one_in(3) { 60 } else { 6 };
-            for _ in 0..rng.between(1, most) {
-                let Some(block) = rng.pick(&written) else { continue };
-                let Some(store) = self.store(at) else { continue };
-                let offset = u64::from(block) * BLOCK;
-                let Some(Some(place)) = store.locate(replica, None, offset) else {
-                    continue;
-                };
-                if !rot {
-                    self.drive_mut(at).disk.make_unreadable(place.offset);
-                    done = true;
-                } else if place.trusted
-                    && self.drive(at).disk.is_verified(store, place.offset)
-                    && self.rotten.iter().all(|r| r.place != (at, place.offset))
-                {
-                    let good = self.drive(at).disk.block(place.offset).cloned();
-                    if self.drive_mut(at).disk.rot(place.offset, rng.bits())
-                        && let Some(bad) = self.drive(at).disk.block(place.offset).cloned()
-                    {
-                        let place = (at, place.offset);
-                        let rotten = Rotten { place, good, bad, fault: number };
-                        self.corrupted.push(rotten.clone());
-                        self.rotten.push(rotten);
-                        reads.push((volume, block));
-                        done = true;
-                    }
-                }
-            }
-        }
-        // Otherwise most of these blocks would be overwritten or restored before a client reads them.
-        for (volume, block) in reads {
-            if let Some(client) = self.operator.volumes[volume].owner
-                && self.nodes[self.clients[client].node].is_running(self.now)
-            {
-                self.submit_extra(client, Some((block, 1)));
-            }
-        }
-        done
-    }
-
-    /// Undoes bit rot and bad sectors on all disks.
-    pub(crate) fn undo_all_damage(&mut self) {
-        // The store may have been copying a block while its bit rot was undone before.
-        self.rotten = self.corrupted.clone();
-        self.repair(|_| true);
-        for drive in self.nodes.iter_mut().flat_map(|node| &mut node.drives) {
-            drive.disk.heal_sectors();
-        }
-    }
-
-    /// Undoes the matching bit rot wherever it is still on disk.
-    pub(crate) fn repair(&mut self, which: impl Fn(&Rotten) -> bool) {
-        let (back, stay): (Vec<Rotten>, Vec<Rotten>) =
-            std::mem::take(&mut self.rotten).into_iter().partition(which);
-        self.rotten = stay;
-        for Rotten { place: (at, _), good, bad, .. } in back {
-            self.own_disk(at).replace(&bad, &good, |_, _| true);
-        }
-    }
-
-    /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot
-    /// detect it (docs/reliability.md).
-    pub(crate) fn repair_unverified(&mut self, at: DiskId) {
-        let Some(store) = self.store(at) else { return };
-        let places = self.rotten.iter().map(|rotten| rotten.place);
-        let unknown: Vec<_> = places
-            .filter(|place| place.0 == at && !self.drive(at).disk.is_verified(store, place.1))
-            .collect();
-        self.repair(|rotten| unknown.contains(&rotten.place));
-        // Do the same wherever the store has copied the damaged block.
-        let Node { process: Some(process), drives, .. } = &mut self.nodes[at.node] else { return };
-        let Some(store) = process.data.pools[at.number].open() else { return };
-        for Rotten { good, bad, .. } in self.corrupted.iter().filter(|rotten| rotten.place.0 == at)
-        {
-            drives[at.number]
-                .disk
-                .replace(bad, good, |disk, offset| !disk.is_verified(store, offset));
-        }
-    }
-
-    /// Whether `found` equals a block that was corrupted on node `n`.
-    pub(crate) fn is_rotten(&self, n: usize, found: &Buf) -> bool {
-        self.corrupted
-            .iter()
-            .any(|corrupted| corrupted.place.0.node == n && corrupted.bad == *found)
-    }
-
-    /// Whether `found` equals a block that was corrupted on any node.
-    pub(crate) fn was_corrupted(&self, found: &Buf) -> bool {
-        self.corrupted.iter().any(|corrupted| corrupted.bad == *found)
     }
 
     /// A time by which all faults have ended.

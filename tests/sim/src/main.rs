@@ -137,6 +137,12 @@ fn main() -> ExitCode {
         counters[Counter::Shutdowns],
         counters[Counter::Resumes],
     );
+    println!(
+        "{} blocks marked as lost, {} brought back by a returning replica, {} losses accepted",
+        counters[Counter::LostMarkers],
+        counters[Counter::SuppliedBlocks],
+        counters[Counter::AcceptedBlocks],
+    );
     let mut shortfalls = Vec::new();
     if cli.coverage {
         shortfalls = sim::coverage::check(seeds, &counters, cli.threads);

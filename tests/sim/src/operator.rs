@@ -2,6 +2,7 @@
 //! scrubs volumes, and adds, moves and removes replicas. It reads the newest state directly, and acts
 //! through the control API.
 
+mod losses;
 mod snapshots;
 mod state;
 
@@ -37,6 +38,9 @@ impl World {
         self.follow_accident();
         let Some(state) = self.newest_state() else { return };
         self.check_rollbacks();
+        if let Some(committed) = self.committed_state() {
+            self.check_last_copies(&committed);
+        }
         self.join_nodes(&state);
         self.remove_nodes(&state);
         self.manage_pools(&state);
@@ -47,6 +51,7 @@ impl World {
             self.follow_schedule(&state);
         }
         self.create_volumes(&state);
+        self.handle_losses(&state);
         for volume in 0..self.checks.volumes.len() {
             let Some(record) = state.volumes.get(&self.checks.volumes[volume]) else { continue };
             self.modify_volume(&state, record);
@@ -169,7 +174,7 @@ impl World {
         let random = usize::from(new.replica.as_bytes()[15]);
         let is_there = |id: &&SnapshotId| state.clone_source(**id, at).is_some();
         let seeds: Vec<_> = state.snapshots.keys().filter(is_there).collect();
-        if state.version < ClusterVersion::INTEGRITY || seeds.is_empty() || random % 2 == 0 {
+        if state.version < ClusterVersion::LAST_COPY || seeds.is_empty() || random % 2 == 0 {
             return new;
         }
         NewReplica { seed: Some(*seeds[random / 2 % seeds.len()]), ..new }

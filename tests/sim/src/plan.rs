@@ -2,6 +2,7 @@
 //! can omit individual faults.
 
 mod accident;
+mod bad_sectors;
 
 pub use accident::Accident;
 
@@ -135,6 +136,8 @@ pub enum Target {
     AttachedNode,
     /// Another node with an in-sync replica of it.
     Member,
+    /// A running node with an in-sync replica of it.
+    Survivor,
     /// Raft's leader.
     Leader,
     /// The node whose engine sends the ping of [`Trigger::Probing`].
@@ -250,6 +253,8 @@ pub enum Theme {
     /// An engine is about to drop a replica while the remaining one is damaged, or while that one
     /// loses power and the engine freezes (R4).
     IsrShrink,
+    /// Blocks go bad while their other replica is away, or just before all hosts lose power (R37).
+    BadSectors,
     /// Only faults that must cause nothing but a pause (R4).
     Hiccups,
     /// Only single disks fail, for a long time, in nodes that have several.
@@ -258,7 +263,7 @@ pub enum Theme {
 
 impl Theme {
     fn pick(rng: &mut Rng) -> Self {
-        match rng.below(18) {
+        match rng.below(21) {
             0 => Self::Network,
             1 => Self::Power,
             2 => Self::Disks,
@@ -269,6 +274,7 @@ impl Theme {
             11 => Self::ExtentReuse,
             12..14 => Self::Snapshots,
             14..16 => Self::IsrShrink,
+            16..19 => Self::BadSectors,
             _ => Self::Mixture,
         }
     }
@@ -491,17 +497,7 @@ impl Plan {
                 faults.push(Fault { target, when, ..fault(Kind::SlowDisk { node, by }, lasts) });
                 lasts
             }
-            Theme::IsrShrink if rng.chance(40) => {
-                // One replica is down, and the remaining one has unreadable blocks.
-                let away = rng.between(12_000, 18_000) * MS;
-                let lost = fault(Kind::Power { node }, away);
-                faults.push(Fault { target: Some(Target::Member), ..lost });
-                let unreadable = Kind::ReadError { node, pick: rng.bits() };
-                let at = at + rng.below(500) * MS;
-                let target = Some(Target::AttachedNode);
-                faults.push(Fault { at, target, ..fault(unreadable, away) });
-                away + 2 * SEC
-            }
+            Theme::BadSectors => bad_sectors::scenario(at, rng, faults),
             Theme::IsrShrink => {
                 // The dropped replica has all writes, and returns soon.
                 let away = rng.between(2_200, 11_000) * MS;

@@ -179,7 +179,8 @@ impl World {
             operator.workload = Workload { slowness: 1, discards, ..operator.workload };
         }
         operator.moves_replicas = rng.chance(30) || operator.workload.rests > 0;
-        let snapshots = if plan.theme == Theme::Snapshots { 100 } else { 40 };
+        let snapshots =
+            if matches!(plan.theme, Theme::Snapshots | Theme::BadSectors) { 100 } else { 40 };
         operator.snapshots = !small && Rng::new(seed, 5).chance(snapshots);
         if operator.snapshots && Rng::new(seed, 6).chance(20) {
             operator.schedule = Rng::new(seed, 7).between(6_000, 8_000) * MS;
@@ -191,7 +192,12 @@ impl World {
         }
         operator.salvages = Rng::new(seed, 55).chance(40);
         operator.replace_after = Duration::from_secs(rng.between(4, 60));
+        if plan.theme == Theme::BadSectors {
+            operator.moves_replicas = true;
+            operator.replace_after = Duration::from_secs(rng.between(4, 12));
+        }
         let mut checks = Checks::default();
+        checks.last_copy.is_enabled = !accidents;
         for _ in 0..if tight { 1 } else { rng.between(1, 2) } {
             let size = match plan.theme {
                 // Larger than the pool, so every freed extent goes to a write that is waiting for
@@ -241,7 +247,6 @@ impl World {
             plan,
             accident: Default::default(),
             healing: false,
-            rotten: Vec::new(),
             corrupted: Vec::new(),
             ios: Default::default(),
             next_io: 0,
@@ -509,6 +514,7 @@ impl World {
         if let Some(state) = self.newest_state() {
             self.check_snapshots(&state, true);
             self.check_restores(&state, true);
+            self.check_repairs(&state);
             self.check_leaks();
         }
         if let Some(text) = self.checks.bounds.exceeded() {

@@ -46,9 +46,7 @@ pub struct World {
     pub(crate) recovery: crate::accidents::RecoveryCommand,
     /// All faults are healed, and no new ones start.
     pub healing: bool,
-    /// Injected bit rot that has not been undone yet.
-    pub(crate) rotten: Vec<crate::faults::Rotten>,
-    /// All bit rot ever injected. The store may have copied a damaged block before it was restored.
+    /// All bit rot ever injected.
     pub(crate) corrupted: Vec<crate::faults::Rotten>,
     /// The client of each in-flight request.
     pub(crate) ios: std::collections::BTreeMap<types::IoId, usize>,

@@ -7,7 +7,7 @@ use crate::access::grants;
 use crate::convert;
 use client::api::{EventKind, Notice};
 use data::DataEvent;
-use metadata::Command;
+use metadata::{ClusterVersion, Command};
 use policy::attachment::failure;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -36,9 +36,11 @@ pub(crate) async fn follow_data_events(
                     attacher.data.isr_changed(volume, ticket, answer);
                 });
             }
-            DataEvent::GrowIsr { volume, epoch, isr_version, add, ticket } => {
+            DataEvent::GrowIsr { volume, epoch, isr_version, add, met_damage, ticket } => {
                 tracing::info!(node = %node.config.node, %volume, %epoch, add = %add.replica, "growing the ISR");
-                let change = Command::GrowIsr { volume, epoch, isr_version, add };
+                let met_damage =
+                    met_damage && node.meta.state().version >= ClusterVersion::LAST_COPY;
+                let change = Command::GrowIsr { volume, epoch, isr_version, add, met_damage };
                 runtime::spawn(async move {
                     let answer = isr::propose(&node, volume, epoch, isr_version, change).await;
                     attacher.data.isr_changed(volume, ticket, answer);

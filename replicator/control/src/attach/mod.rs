@@ -19,6 +19,7 @@
 mod abandoned;
 mod attachments;
 mod begin;
+mod comparisons;
 mod damage;
 mod data_events;
 mod describe;
@@ -78,6 +79,7 @@ pub(crate) fn start(attacher: &Arc<Attacher>, tasks: &mut JoinSet<()>) -> Resumi
     tasks.spawn(watch::follow(Arc::clone(attacher)));
     tasks.spawn(restart::preserve::guard(Arc::clone(attacher)));
     tasks.spawn(internal::patrol::patrol(Arc::clone(attacher)));
+    tasks.spawn(internal::surplus_scrub::follow(Arc::clone(attacher)));
     tasks.spawn(abandoned::release_dead(Arc::clone(attacher)));
     tasks.spawn(abandoned::end_migrations(Arc::clone(attacher)));
     let devices = Arc::clone(&attacher.devices);

@@ -1,6 +1,7 @@
 //! The state and the handles of this part.
 
 use super::attachments::{Attachments, Origin};
+use super::comparisons::Comparisons;
 use super::device::{Devices, Frontend};
 use super::filesystems::Filesystems;
 use crate::node::Node;
@@ -23,6 +24,7 @@ pub(crate) struct Attacher {
     pub(super) devices: Arc<dyn Devices>,
     pub(super) volume_spaces: Arc<VolumeSpaces>,
     pub(super) attachments: Attachments,
+    pub(super) comparisons: Comparisons,
     pub(super) filesystems: Arc<Filesystems>,
 }
 
@@ -41,6 +43,7 @@ impl Attacher {
             devices,
             volume_spaces,
             attachments: Attachments::default(),
+            comparisons: Comparisons::default(),
             filesystems: Arc::default(),
         })
     }

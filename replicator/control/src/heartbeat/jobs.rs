@@ -7,6 +7,7 @@ use engine::MemberRole;
 use futures::future::join_all;
 use metadata::Volume;
 use policy::jobs::JOB_INTERVAL;
+use policy::replace::awaits_scrub;
 use runtime::sleep;
 use std::sync::Arc;
 use types::VolumeId;
@@ -24,6 +25,10 @@ pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
         let busy = state.attached_to(node.config.node).filter(has_target);
         let mut reports =
             join_all(busy.map(|volume| resyncs(&heartbeat, volume.volume))).await.concat();
+        let scrubbed =
+            state.attached_to(node.config.node).filter(|volume| awaits_scrub(&state, volume));
+        let scrubs = join_all(scrubbed.map(|volume| scrub(&heartbeat, volume.volume))).await;
+        reports.extend(scrubs.into_iter().flatten());
         reports.extend(merges(&heartbeat).await);
         heartbeat.reports.jobs.update(&state, reports);
     }
@@ -45,6 +50,15 @@ async fn resyncs(heartbeat: &Heartbeat, volume: VolumeId) -> Vec<JobReport> {
         reports.push(JobReport { subject, done: member.progress.compared, last_error });
     }
     reports
+}
+
+async fn scrub(heartbeat: &Heartbeat, volume: VolumeId) -> Option<JobReport> {
+    let status = heartbeat.data.engine_status(volume).await?;
+    Some(JobReport {
+        subject: Some(Subject::VolumeId(volume.to_string())),
+        done: status.scrub.checked + status.compared.unwrap_or(0),
+        last_error: status.failed.unwrap_or_default(),
+    })
 }
 
 async fn merges(heartbeat: &Heartbeat) -> Vec<JobReport> {

@@ -452,8 +452,8 @@ impl Volume {
                     self.log_removal(&remove);
                     DataEvent::ShrinkIsr { volume, epoch, isr_version, remove, ticket }
                 }
-                IsrChange::Grow(add) => {
-                    DataEvent::GrowIsr { volume, epoch, isr_version, add, ticket }
+                IsrChange::Grow { add, met_damage } => {
+                    DataEvent::GrowIsr { volume, epoch, isr_version, add, met_damage, ticket }
                 }
             }),
             Output::Resynced { replica, progress } => {

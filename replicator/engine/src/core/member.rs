@@ -3,7 +3,7 @@
 use super::deferred::Deferred;
 use super::recent::RecentChanges;
 use super::unverified::Unverified;
-use crate::api::{LinkId, MemberSpec};
+use crate::api::{IsrChange, LinkId, MemberSpec};
 use types::{InSync, Instant};
 use wire::SealInfo;
 
@@ -110,6 +110,8 @@ pub struct Member {
     pub unverified: Unverified,
     /// While it is a target: snapshots are taken faster than its resync transfers them.
     pub outrun: bool,
+    /// Since it was last in sync, a source of its resync has had a bad block.
+    pub met_damage: bool,
     /// It has received the writes that the previous engine left unreplicated (R28).
     pub(super) caught_up: bool,
     /// Up to which total demand of all writes it has reported free space.
@@ -146,6 +148,7 @@ impl Member {
             removed: false,
             unverified: Unverified::default(),
             outrun: false,
+            met_damage: false,
             caught_up: false,
             space_limit: 0,
             deferred: Deferred::default(),
@@ -166,6 +169,11 @@ impl Member {
     pub fn as_in_sync(&self) -> InSync {
         let boot = self.info.map(|info| info.boot).unwrap_or_default();
         InSync { replica: self.spec.replica, boot }
+    }
+
+    /// The change that adds this member to the ISR, or records its boot id there.
+    pub fn as_growth(&self) -> IsrChange {
+        IsrChange::Grow { add: self.as_in_sync(), met_damage: self.met_damage }
     }
 
     pub fn is_up(&self) -> bool {

@@ -55,6 +55,10 @@ impl Core {
         self.members[index].outrun = outrun;
     }
 
+    pub fn set_met_damage(&mut self, index: usize) {
+        self.members[index].met_damage = true;
+    }
+
     pub fn set_caught_up(&mut self, index: usize) {
         self.members[index].caught_up = true;
     }
@@ -81,7 +85,7 @@ impl Core {
         self.emit(Output::Propose { ticket, version: self.isr_version, change: change.clone() });
         let before = self.proposal.take().and_then(|proposal| proposal.grows);
         let grows = match &change {
-            IsrChange::Grow(add) => Some(add.replica),
+            IsrChange::Grow { add, .. } => Some(add.replica),
             IsrChange::Shrink(_) => before,
         };
         self.proposal = Some(Proposal { ticket, change, grows });
@@ -194,6 +198,7 @@ impl Core {
 
     pub(super) fn joined(&mut self, index: usize) {
         self.members[index].state = MemberState::InSync;
+        self.members[index].met_damage = false;
         // Close an era even if nothing is written, so that the next resync need not repeat this one
         // (R19).
         self.eras.mark_dirty();

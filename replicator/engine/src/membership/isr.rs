@@ -84,11 +84,11 @@ impl Proposer {
         if core.is_active()
             && let Some(kept) = core.members().iter().find(|m| m.boot_unrecorded && m.is_source())
         {
-            return Some(IsrChange::Grow(kept.as_in_sync()));
+            return Some(kept.as_growth());
         }
         let ready = |m: &&Member| m.state == MemberState::Joining(Join::Ready) && m.is_up();
-        let joining = core.members().iter().find(ready)?.as_in_sync();
-        (core.is_active() && core.unmarked().is_empty()).then_some(IsrChange::Grow(joining))
+        let joining = core.members().iter().find(ready)?.as_growth();
+        (core.is_active() && core.unmarked().is_empty()).then_some(joining)
     }
 
     /// Whether a member that would remain has proved to be alive since the shrink became necessary.
@@ -115,7 +115,7 @@ impl Proposer {
 /// source.
 fn is_repeated(core: &Core, change: &IsrChange) -> bool {
     match change {
-        IsrChange::Grow(add) => {
+        IsrChange::Grow { add, .. } => {
             core.members().iter().any(|m| m.spec.replica == add.replica && m.is_healthy())
         }
         IsrChange::Shrink(_) => planted(Bug::RepeatShrink),
@@ -191,7 +191,7 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
         IsrAnswer::View(view) => {
             let change = proposal.change.clone();
             // Recording a boot id keeps the version, so a newer one means that it may have been refused.
-            if let IsrChange::Grow(member) = change
+            if let IsrChange::Grow { add: member, .. } = change
                 && view.version == core.isr_version()
             {
                 core.boot_recorded(member);
@@ -212,11 +212,11 @@ pub fn answered(cx: &mut impl Context<Proposer>, ticket: u64, answer: IsrAnswer)
 fn check_applied(cx: &mut impl Context<Proposer>, change: &IsrChange, view: &IsrView) {
     let refused = match change {
         IsrChange::Shrink(remove) => remove.iter().any(|replica| view.isr.contains(replica)),
-        IsrChange::Grow(add) => !view.isr.contains(&add.replica),
+        IsrChange::Grow { add, .. } => !view.isr.contains(&add.replica),
     };
     if refused {
         cx.own().pause_until = cx.now().after(RETRY_BACKOFF);
-        if let IsrChange::Grow(add) = change
+        if let IsrChange::Grow { add, .. } = change
             && let Some(index) = cx.index_of(add.replica)
         {
             cx.raise(Event::TargetUnavailable(index));

@@ -1,5 +1,6 @@
 //! Damage where two functions meet: snapshots, resyncs and restarts.
 
+mod last_copy;
 mod on_demand;
 
 use super::attach::ms;

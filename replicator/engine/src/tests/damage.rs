@@ -55,7 +55,8 @@ impl Replica {
         if value == LOST {
             Block::Lost
         } else if self.damage(snapshot, block..block + 1).is_some() {
-            Block::Damaged { expected: Some(digest(value).crc) }
+            let is_known = !self.without_checksum.contains(&block);
+            Block::Damaged { expected: is_known.then_some(digest(value).crc) }
         } else if snapshot.is_none() && self.unverified.contains(&region_of(block)) {
             Block::Unverified(digest(value))
         } else {
@@ -106,7 +107,7 @@ impl Replica {
     pub(super) fn repair(&mut self, snapshot: Option<SnapshotId>, block: u64, value: u64) -> Reply {
         match self.state(snapshot, block) {
             Block::Verified(_) => return Reply::Done,
-            Block::Damaged { expected } if expected != Some(digest(value).crc) => {
+            Block::Damaged { expected: Some(crc) } if crc != digest(value).crc => {
                 return Reply::Failed(WireError::Checksum { offset: block * BLOCK });
             }
             _ => {}

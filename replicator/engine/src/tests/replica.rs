@@ -51,6 +51,8 @@ pub(super) struct Replica {
     pub(super) sealed: (Epoch, EngineInstance),
     pub(super) boot: u128,
     pub(super) mark: IsrMark,
+    /// The mark when the process last ended.
+    opening_mark: IsrMark,
     /// The boot of the last write since the last clean stop.
     pub(super) in_use: Option<u128>,
     pub(super) sessions: BTreeMap<SessionKey, Session>,
@@ -81,6 +83,8 @@ pub(super) struct Replica {
     /// Whether writes to unallocated blocks fail for lack of space.
     pub(super) full: bool,
     pub(super) unreadable: BTreeSet<u64>,
+    /// The blocks whose checksum a crash has taken, and that have not been written since.
+    pub(super) without_checksum: BTreeSet<u64>,
     /// The blocks that fail their checksum: now, and after a power loss.
     pub(super) rotten: BTreeSet<u64>,
     rotten_durable: BTreeSet<u64>,
@@ -129,6 +133,8 @@ impl Replica {
             sealed: (Epoch(0), EngineInstance::default()),
             boot: 1,
             mark: IsrMark::default(),
+            opening_mark: IsrMark::default(),
+            without_checksum: BTreeSet::new(),
             in_use: None,
             sessions: BTreeMap::new(),
             in_flight: BTreeMap::new(),
@@ -238,6 +244,7 @@ impl Replica {
                 same_boot: self.in_use.is_none_or(|boot| boot == self.boot),
                 clean: self.in_use.is_none(),
                 checks: !self.is_old,
+                opening_mark: !self.is_old,
                 unverified: !self.unverified.is_empty(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
@@ -442,6 +449,7 @@ impl Replica {
                 self.mark = self.mark.max(*mark);
                 Reply::Done
             }
+            Request::OpeningMark => Reply::Mark(self.opening_mark),
             Request::PrepareSnapshot => {
                 assert!(!self.is_old, "0.3.0 would close the connection");
                 Reply::Done
@@ -536,6 +544,7 @@ impl Replica {
             self.changed.insert(block, self.points.len());
             self.rotten.remove(&block);
             self.unreadable.remove(&block);
+            self.without_checksum.remove(&block);
             self.data_writes += u64::from(data.is_some());
             let blank = if matches!(request, Request::MarkLost { .. }) { LOST } else { 0 };
             let value = data.map_or(blank, |data| value_at(data, index));
@@ -547,6 +556,7 @@ impl Replica {
     /// The process ended; its sessions are gone.
     pub(super) fn kill(&mut self) {
         self.process += 1;
+        self.opening_mark = self.mark;
         self.alive = false;
         self.points.clear();
         self.changed.clear();

@@ -101,6 +101,8 @@ pub(super) struct Raft {
     pub(super) isr: BTreeSet<usize>,
     /// The epoch that each replica had sealed when it last joined the ISR (R11).
     pub(super) sealed: BTreeMap<usize, Epoch>,
+    /// Whether a replica has joined whose resync had met a bad block.
+    pub(super) met_damage: bool,
     pub(super) mode: RaftMode,
     /// How often engines proposed a change of the ISR.
     pub(super) proposals: u64,
@@ -205,6 +207,7 @@ impl World {
                 version: IsrVersion(0),
                 isr: isr.iter().copied().collect(),
                 sealed: BTreeMap::new(),
+                met_damage: false,
                 mode: RaftMode::Normal,
                 proposals: 0,
                 recorded_boots: Vec::new(),
@@ -633,10 +636,13 @@ impl World {
                     assert!(!self.raft.isr.is_empty(), "the ISR is never empty (R4)");
                     self.raft.version.0 += 1;
                 }
-                IsrChange::Grow(kept) if self.raft.isr.contains(&index_of(kept.replica)) => {
+                IsrChange::Grow { add: kept, .. }
+                    if self.raft.isr.contains(&index_of(kept.replica)) =>
+                {
                     self.raft.recorded_boots.push(*kept);
                 }
-                IsrChange::Grow(add) => {
+                IsrChange::Grow { add, met_damage } => {
+                    self.raft.met_damage |= met_damage;
                     let add = index_of(add.replica);
                     assert!(self.raft.isr.insert(add));
                     self.raft.sealed.insert(add, self.raft.epoch);

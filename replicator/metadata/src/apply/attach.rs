@@ -353,6 +353,7 @@ impl Change {
         epoch: Epoch,
         isr_version: IsrVersion,
         joining: InSync,
+        met_damage: bool,
     ) -> Outcome {
         let add = joining.replica;
         let found = find_at(state, volume, epoch)?;
@@ -387,7 +388,7 @@ impl Change {
             Some(NotGrown::NotReady)
         } else if entry.size < found.size {
             Some(NotGrown::TooSmall)
-        } else if full {
+        } else if full && !state.protects(found, entry) {
             Some(NotGrown::IsrFull)
         } else {
             None
@@ -402,6 +403,9 @@ impl Change {
                 isr: found.isr.clone(),
                 why,
             });
+        }
+        if met_damage || state.needs_scrub_with(found, entry) {
+            self.require_scrub(state, volume)?;
         }
         self.joins(state, volume, joining)?;
         let found = self.volume(state, volume)?;

@@ -1,6 +1,23 @@
-//! Finds the replicas that may have the last intact copy of a block.
+//! Keeps the replicas that may have the last intact copy of a block (R37,
+//! docs/decisions/0117-the-last-copy.md).
+//!
+//! A replica that was copied in full has been read in full, so it can replace another at once. In three
+//! cases, nothing shows that the remaining replicas have every block:
+//!
+//! - The desired number of replicas was lowered.
+//! - A replica has joined the ISR from a seed, whose blocks its resync did not read.
+//! - A replica has joined while blocks were bad, so it may have copies that the others have yet to get.
+//!
+//! Each sets [`Volume::needs_scrub`]. The scrub repairs what any ISR member has, and records the rest as
+//! lost. A replica outside the ISR is kept until it has joined again, or until no block is lost.
 
-use crate::state::{Replica, ReplicaState, Volume};
+use super::change::{Change, OK, find_at};
+use super::refusals::isr_changed;
+use crate::outcome::{Outcome, Refused};
+use crate::state::{Replica, ReplicaState, State, Volume};
+use crate::version::ClusterVersion;
+use types::plant::{Bug, planted};
+use types::{Epoch, IsrVersion, VolumeId};
 
 impl Volume {
     /// The replicas outside the ISR that have been in it, and whose data still exist.
@@ -12,5 +29,70 @@ impl Volume {
         replica.state == ReplicaState::Ready
             && !replica.is_new()
             && !self.isr.contains(&replica.replica)
+    }
+}
+
+impl State {
+    /// Whether `replica` must not be deleted, because the other replicas may lack one of its blocks.
+    #[must_use]
+    pub fn may_have_last_copy(&self, volume: &Volume, replica: &Replica) -> bool {
+        if !volume.is_replicated() || replica.state != ReplicaState::Ready {
+            return false;
+        }
+        if volume.isr.contains(&replica.replica) {
+            return volume.needs_scrub;
+        }
+        let is_in_doubt = volume.needs_scrub || !volume.losses.suspected.is_empty();
+        volume.is_former_member(replica)
+            && (is_in_doubt || self.has_lost_blocks(volume))
+            && !planted(Bug::DeleteDespiteLoss)
+    }
+
+    /// Like [`Self::may_have_last_copy`], for the rules of `apply`, which depend on the cluster version.
+    pub(super) fn protects(&self, volume: &Volume, replica: &Replica) -> bool {
+        self.version >= ClusterVersion::LAST_COPY && self.may_have_last_copy(volume, replica)
+    }
+
+    /// Refuses the deletion of a replica that may have the last copy of a block.
+    pub(super) fn check_deletion(&self, volume: &Volume, replica: &Replica) -> Result<(), Refused> {
+        if self.protects(volume, replica) {
+            return Err(Refused::NotEligible {
+                volume: volume.volume,
+                replica: replica.replica,
+                reason: "it may have the last intact copy of a block".to_owned(),
+            });
+        }
+        Ok(())
+    }
+
+    /// Whether the ISR has to be scrubbed once `replica` has joined it.
+    pub(super) fn needs_scrub_with(&self, volume: &Volume, replica: &Replica) -> bool {
+        let is_seeded = replica.seed.is_some() && !planted(Bug::TrustSeed);
+        is_seeded || self.has_lost_blocks(volume)
+    }
+}
+
+impl Change {
+    /// Sets [`Volume::needs_scrub`], if the cluster version has it.
+    pub(super) fn require_scrub(&mut self, state: &mut State, volume: VolumeId) -> Outcome {
+        if state.version >= ClusterVersion::LAST_COPY {
+            self.volume(state, volume)?.needs_scrub = true;
+        }
+        OK
+    }
+
+    pub(super) fn scrubbed(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        epoch: Epoch,
+        isr_version: IsrVersion,
+    ) -> Outcome {
+        let found = find_at(state, volume, epoch)?;
+        if found.isr_version != isr_version {
+            return Err(isr_changed(found));
+        }
+        self.volume(state, volume)?.needs_scrub = false;
+        OK
     }
 }

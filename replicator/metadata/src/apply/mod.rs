@@ -240,8 +240,11 @@ impl Change {
             Command::ShrinkIsr { volume, epoch, isr_version, remove } => {
                 self.shrink_isr(state, *volume, *epoch, *isr_version, remove)
             }
-            Command::GrowIsr { volume, epoch, isr_version, add } => {
-                self.grow_isr(state, *volume, *epoch, *isr_version, *add)
+            Command::GrowIsr { volume, epoch, isr_version, add, met_damage } => {
+                self.grow_isr(state, *volume, *epoch, *isr_version, *add, *met_damage)
+            }
+            Command::Scrubbed { volume, epoch, isr_version } => {
+                self.scrubbed(state, *volume, *epoch, *isr_version)
             }
             Command::CreateSnapshot { snapshot, name, volume, created_unix_ms, hidden } => {
                 let spec = snapshot::Spec {

@@ -100,6 +100,7 @@ impl Adoption {
             migratable: false,
             migration: None,
             origin: None,
+            needs_scrub: false,
         }
     }
 }

@@ -112,6 +112,13 @@ impl Change {
                 );
                 return Err(Refused::NodeInUse { node, reason });
             }
+            if state.protects(volume, replica) && state.has_lost_blocks(volume) {
+                let reason = format!(
+                    "may have the last intact copy of the lost blocks of volume {name:?}: bring it back, \
+                     put its disk into a new node, or run `holdfast volume accept-loss {name} --force`"
+                );
+                return Err(Refused::NodeInUse { node, reason });
+            }
             abandoned.push((volume.volume, id));
         }
         for (volume, replica) in abandoned {

@@ -65,6 +65,9 @@ impl Change {
         found.class = class;
         let about = Some((volume, found.epoch));
         let word = |class: Option<PoolClass>| class.map_or("any", PoolClass::as_str);
+        if repl < former_repl {
+            self.require_scrub(state, volume)?;
+        }
         let message = format!(
             "repl {}, priority_io {}; was {}, {}",
             repl,
@@ -257,6 +260,7 @@ impl Change {
         if found.replicas.values().filter(stays).count() < found.repl as usize {
             return not("too few other replicas are in sync");
         }
+        state.check_deletion(found, entry)?;
         let node = entry.node;
         let found = self.volume(state, volume)?;
         found.isr.remove(&replica);
@@ -366,6 +370,7 @@ impl Change {
         {
             return Err(Refused::LastSnapshotReplica { replica, snapshot });
         }
+        state.check_deletion(found, entry)?;
         let found = self.volume(state, volume)?;
         let about = Some((volume, found.epoch));
         if let Some(entry) = found.replicas.get_mut(&replica) {

@@ -197,6 +197,7 @@ impl Change {
             share: record.share.revoked(attachment.awaits_seal()),
             migratable: false,
             migration: None,
+            needs_scrub: false,
             expanding: if larger { Some(size) } else { record.expanding },
             requested_size: if larger { size } else { record.requested_size },
             ..record

@@ -283,6 +283,7 @@ impl Change {
                 migratable: false,
                 migration: None,
                 origin,
+                needs_scrub: false,
             },
         );
         let message = format!("volume {:?} of {} bytes, repl {}", spec.name, spec.size, spec.repl);

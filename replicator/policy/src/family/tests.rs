@@ -37,7 +37,9 @@ struct World {
 impl World {
     fn new(nodes: &[u64]) -> Self {
         let mut world = Self { cluster: Cluster::new(), copies: BTreeMap::new() };
-        for version in [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY] {
+        for version in
+            [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY, ClusterVersion::LAST_COPY]
+        {
             world.cluster.done(Command::FinalizeUpgrade { version });
         }
         let mut first = BTreeMap::new();
@@ -187,7 +189,13 @@ impl World {
                 let Volume { volume, epoch, isr_version, .. } = *record;
                 self.copies.entry(target.replica).or_insert(target.replica);
                 let add = self.in_sync(target.replica);
-                self.cluster.done(Command::GrowIsr { volume, epoch, isr_version, add });
+                self.cluster.done(Command::GrowIsr {
+                    volume,
+                    epoch,
+                    isr_version,
+                    add,
+                    met_damage: false,
+                });
                 count += 1;
             }
         }

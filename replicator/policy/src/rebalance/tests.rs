@@ -154,9 +154,13 @@ impl World {
                     // It is refused if the leader has just removed the replica.
                     let _ = self.cluster.apply(match state {
                         ReplicaState::Creating => Command::ReplicaReady { replica },
-                        ReplicaState::Ready => {
-                            Command::GrowIsr { volume, epoch, isr_version, add: in_sync(&replica) }
-                        }
+                        ReplicaState::Ready => Command::GrowIsr {
+                            volume,
+                            epoch,
+                            isr_version,
+                            add: in_sync(&replica),
+                            met_damage: false,
+                        },
                         _ => Command::ReplicaDeleted { replica },
                     });
                 }

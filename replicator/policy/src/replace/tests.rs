@@ -131,7 +131,7 @@ fn whichever_is_in_sync_first_is_kept() {
     let epoch = cluster.state.volumes[&VOLUME].epoch;
     let isr_version = cluster.isr_version();
     let add = cluster.as_in_sync(replica(3));
-    let grow = Command::GrowIsr { volume: VOLUME, epoch, isr_version, add };
+    let grow = Command::GrowIsr { volume: VOLUME, epoch, isr_version, add, met_damage: false };
     assert!(matches!(cluster.apply(grow), Ok(Done::NotGrown { why: NotGrown::NotReady, .. })));
 }
 

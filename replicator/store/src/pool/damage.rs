@@ -38,7 +38,7 @@ impl Pool {
     ) -> Output {
         self.space.pin((offset, BLOCK));
         let crc = crc32c(data.as_slice());
-        self.ios.write(Io::Repair { op, index, offset, crc }, offset, data)
+        self.ios.write_durably(Io::Repair { op, index, offset, crc }, offset, data)
     }
 
     /// Sets the unknown checksum of the block at this pool offset.

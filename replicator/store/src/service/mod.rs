@@ -16,6 +16,7 @@ mod hot_zones;
 mod isr_mark;
 mod merge;
 mod op;
+mod opening_marks;
 mod query;
 mod read;
 mod repair;
@@ -34,6 +35,7 @@ use self::dirty::DirtyBitmaps;
 use self::flush::Flushes;
 use self::merge::Merges;
 use self::op::{Content, Op, OpKind, Replacement, Scope};
+use self::opening_marks::OpeningMarks;
 use self::sessions::{Caller, Sessions};
 use self::shutdown::ShutdownProgress;
 use self::streams::Streams;
@@ -50,6 +52,7 @@ pub(crate) struct Service {
     streams: Streams,
     flushes: Flushes,
     dirty: DirtyBitmaps,
+    opening_marks: OpeningMarks,
     shutdown: ShutdownProgress,
 }
 
@@ -69,6 +72,7 @@ impl Service {
             self.started = true;
             sessions.start(pool);
             self.merges.start(pool);
+            self.opening_marks = OpeningMarks::of(pool.state());
         }
         match input {
             Input::Open { session, .. } if self.shutdown.has_begun() => {
@@ -153,6 +157,7 @@ impl Service {
                 let stamp = stamp(era);
                 write::check(replica, "lost block", (offset, BLOCK), stamp)?;
                 self.dirty.written(caller.replica, offset..offset + BLOCK);
+                self.opening_marks.forget(replica.attrs().replica);
                 let key =
                     sessions.begin(caller, OpKind::Write { offset, content: Content::Lost, stamp });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
@@ -214,11 +219,16 @@ impl Service {
                 barrier::snapshot(pool, sessions, caller, snapshot, size)?
             }
             Request::Revert { snapshot, era } => {
+                self.opening_marks.forget(replica.attrs().replica);
                 revert::start(pool, sessions, caller, snapshot, stamp(era), out)?;
                 self.dirty.remove_replica(caller.replica);
             }
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
             Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
+            Request::OpeningMark => {
+                let mark = self.opening_marks.get(replica.attrs().replica);
+                sessions.reply(pool, caller, Reply::Mark(mark), out);
+            }
             Request::Seal => sessions.seal(pool, caller, out),
             Request::Ping => {
                 let available = pool.space().available(pool.state(), caller.replica);

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! This is the only write to a shared extent. The block is read first, so that the engine of a clone cannot
-//! change what its relatives read. The reply waits for no sync: if a power cut undoes the repair, the block is
-//! as damaged as before.
+//! change what its relatives read. The write is durable before the reply, because the replica that has supplied
+//! the block may then be deleted (R37).
 
 use types::{BLOCK, Buf, EngineInstance, SnapshotId, crc32c, in_bounds};
 use wire::{Block, Reply, WireError};
@@ -101,7 +101,13 @@ pub(super) fn read_ended(
     let data = match replacement {
         Replacement::Data(data) => data,
         Replacement::Checksum(crc) => {
-            if !has_moved && matches!(found, Block::Unverified(_)) {
+            let lacks_checksum = match found {
+                Block::Unverified(_) => true,
+                // With a matching checksum, the marker would be served as data.
+                Block::Lost => old.is_some_and(|marker| crc32c(marker.as_slice()) != crc),
+                Block::Shared | Block::Verified(_) | Block::Damaged { .. } => false,
+            };
+            if !has_moved && lacks_checksum {
                 pool.repair_checksum(index, stored, crc);
             }
             return sessions.finish(pool, key, Reply::Done, out);

@@ -26,6 +26,7 @@ fn samples() -> Vec<Frame> {
         same_boot: true,
         write_back: true,
         checks: false,
+        opening_mark: false,
         unverified: false,
         clean: false,
         size: 1 << 30,
@@ -250,6 +251,7 @@ fn checks_and_repairs_decode() {
         Request::Differences { snapshot, base: None, first: 9 },
         Request::Differences { snapshot: None, base: snapshot, first: 9 },
         Request::PrepareSnapshot,
+        Request::OpeningMark,
     ];
     let digest = Digest { crc: 5, hash: u64::MAX - 1 };
     let blocks = vec![

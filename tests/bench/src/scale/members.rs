@@ -123,6 +123,7 @@ pub fn next_command(state: &State, record: &Volume) -> Option<Command> {
                 epoch,
                 isr_version,
                 add: in_sync(up.find(|replica| !in_isr(replica))?),
+                met_damage: false,
             },
         },
     })

@@ -394,6 +394,12 @@ impl Blocks {
         self.blocks.keys().copied()
     }
 
+    /// Whether all writes to `block` are flushed, so that every in-sync replica must keep what it has.
+    #[must_use]
+    pub fn is_settled(&self, block: u32) -> bool {
+        !self.dirty.contains(&block) && !self.is_busy(block) && !self.rewound
+    }
+
     /// Whether `block` has an in-flight write.
     #[must_use]
     pub fn is_busy(&self, block: u32) -> bool {

@@ -72,8 +72,8 @@ impl World {
         // Returns `None` for a block with bit rot, or one that cannot be inspected.
         let held = |(replica, node): (ReplicaId, NodeId), block: u32| {
             let buf = self.peek(replica, node, u64::from(block) * BLOCK)?;
-            let rotten = buf.as_ref().is_some_and(|buf| self.is_rotten(index(node), buf));
-            (!rotten).then_some(buf.filter(|buf| !types::is_zeros(buf.as_slice())))
+            let is_damaged = buf.as_ref().is_some_and(|buf| self.is_damaged(buf));
+            (!is_damaged).then_some(buf.filter(|buf| !types::is_zeros(buf.as_slice())))
         };
         self.checks.blocks[volume].written().find(|block| {
             let region = (u64::from(*block) * BLOCK / REGION) as u32;

@@ -79,6 +79,7 @@ impl World {
         }
         self.check_snapshots(state, false);
         self.check_restores(state, false);
+        self.check_last_copies(state);
     }
 
     pub(crate) fn record_changed(&mut self, record: &Volume) {
@@ -86,6 +87,7 @@ impl World {
         let Some(volume) = self.checks.volume(record.volume) else { return };
         if self.note_record(volume, record) {
             self.checks.isr.volumes.remove(&record.volume);
+            self.checks.last_copy.forget_volume(record.volume);
         }
         self.follow_revert(volume, record);
         let active = matches!(record.attachment, Attachment::Attached { .. });
@@ -342,8 +344,8 @@ impl World {
             }
             let mut held = members.iter().filter_map(|(replica, node)| {
                 let buf = self.peek(*replica, *node, u64::from(block) * BLOCK)?;
-                let rotten = buf.as_ref().is_some_and(|buf| self.is_rotten(index(*node), buf));
-                (!rotten).then_some(buf.filter(|buf| !types::is_zeros(buf.as_slice())))
+                let is_damaged = buf.as_ref().is_some_and(|buf| self.is_damaged(buf));
+                (!is_damaged).then_some(buf.filter(|buf| !types::is_zeros(buf.as_slice())))
             });
             let Some(first) = held.next() else { continue };
             if held.any(|other| other != first) {
@@ -396,7 +398,7 @@ impl World {
         let Some(held) = self.peek(replica, node, u64::from(block) * BLOCK) else { return };
         let found = match &held {
             None => Ok(crate::content::Content::Whole(0)),
-            Some(buf) if self.is_rotten(index(node), buf) => return,
+            Some(buf) if self.is_damaged(buf) => return,
             Some(buf) => parse(buf.as_slice(), self.checks.families[volume], block),
         };
         let result = found.and_then(|found| self.checks.blocks[volume].held(block, found));

@@ -10,6 +10,7 @@ mod failures;
 pub mod groups;
 pub mod intents;
 pub mod isr;
+pub mod last_copy;
 mod liveness;
 pub mod metadata;
 pub mod newest;
@@ -30,6 +31,7 @@ pub struct Checks {
     /// Block histories, by volume index.
     pub blocks: Vec<blocks::Blocks>,
     pub isr: isr::Isr,
+    pub last_copy: last_copy::LastCopies,
     pub newest: newest::History,
     pub metadata: metadata::Metadata,
     pub recovery: recovery::Recovery,

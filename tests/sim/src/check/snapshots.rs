@@ -10,7 +10,7 @@
 //!   Raft adds to its record, and on all of them at the end of the run.
 //!
 //! Not checked: replicas whose daemon is not running or whose disk failed, and blocks with injected
-//! bit rot.
+//! bit rot or the marker of a lost block.
 
 mod state;
 
@@ -49,7 +49,7 @@ impl World {
         for replica in replicas.iter().filter_map(|id| record.replicas.get(id)) {
             for block in &written {
                 let Some(held) = self.peek_snapshot(replica, snapshot, *block) else { continue };
-                if self.is_corrupted(replica, held.as_ref()) {
+                if held.as_ref().is_some_and(|buf| self.is_damaged(buf)) {
                     continue;
                 }
                 if let Some(other) = blocks.insert(*block, held.clone())
@@ -147,7 +147,7 @@ impl World {
                         self.counters.count(Counter::Restores, 1);
                     }
                     let held = held.filter(|buf| !types::is_zeros(buf.as_slice()));
-                    let corrupted = held.as_ref().is_some_and(|buf| self.was_corrupted(buf));
+                    let corrupted = held.as_ref().is_some_and(|buf| self.is_damaged(buf));
                     if held != *expected && !corrupted {
                         let volume = record.volume;
                         let node = replica.node;
@@ -221,7 +221,7 @@ impl World {
         let Some(taken) = self.checks.snapshots.taken.get(&snapshot) else { return };
         let wrong = taken.blocks.iter().find_map(|(block, expected)| {
             let held = self.peek_snapshot(replica, snapshot, *block);
-            let corrupted = self.is_corrupted(replica, held.as_ref().and_then(Option::as_ref));
+            let corrupted = matches!(&held, Some(Some(buf)) if self.is_damaged(buf));
             (!corrupted && held.as_ref() != Some(expected)).then_some((*block, held.is_none()))
         });
         if let Some((block, absent)) = wrong {
@@ -232,9 +232,5 @@ impl World {
                 replica.node
             ));
         }
-    }
-
-    fn is_corrupted(&self, replica: &Replica, held: Option<&Buf>) -> bool {
-        held.is_some_and(|buf| self.is_rotten(index(replica.node), buf))
     }
 }

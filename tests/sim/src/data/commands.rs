@@ -172,6 +172,14 @@ impl World {
                     Input::Revert { ticket, snapshot }
                 })
             }
+            Command::Lost { volume, offset, action, answer } => {
+                self.may_be_zeroed(n, volume, offset);
+                self.start_job(n, volume, answer, |pending, ticket, answer| {
+                    let id = IoId(CONTROL_IO | ticket);
+                    pending.ios.insert(id, answer);
+                    Input::Lost { id, offset, action }
+                })
+            }
             command => self.migration_command(n, command),
         }
     }

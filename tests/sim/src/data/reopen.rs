@@ -48,6 +48,7 @@ impl World {
             self.counters.count(Counter::Reopens, 1);
         }
         self.repair_unverified(at);
+        self.disk_has_changed(at);
         self.check_extents(at);
         self.note_catalog(at);
         self.data_input(at.node, Work::Store(at.number, Input::Tick));

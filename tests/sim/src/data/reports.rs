@@ -123,7 +123,9 @@ fn event_of(volume: VolumeId, epoch: Epoch, output: Output) -> Option<DataEvent>
             IsrChange::Shrink(remove) => {
                 DataEvent::ShrinkIsr { volume, epoch, isr_version, remove, ticket }
             }
-            IsrChange::Grow(add) => DataEvent::GrowIsr { volume, epoch, isr_version, add, ticket },
+            IsrChange::Grow { add, met_damage } => {
+                DataEvent::GrowIsr { volume, epoch, isr_version, add, met_damage, ticket }
+            }
         },
         Output::Resynced { replica, progress } => DataEvent::ResyncDone {
             volume,

@@ -6,12 +6,9 @@ use types::Buf;
 /// A block whose content was damaged on purpose.
 #[derive(Clone, Debug)]
 pub struct Rotten {
-    /// The disk, and the offset on it.
-    pub place: (DiskId, u64),
+    pub disk: DiskId,
     /// The original data.
     pub good: Option<Buf>,
     /// The corrupted data.
     pub bad: Buf,
-    /// The fault's number in the plan.
-    pub fault: usize,
 }

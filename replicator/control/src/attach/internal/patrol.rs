@@ -5,7 +5,7 @@
 //!
 //! None of its state is stored. A scrub that is due when the daemon restarts waits for its next turn.
 
-use super::scrub::{OnLoss, compare, while_detached};
+use super::scrub::{OnLoss, SCRUB_STEP, compare, while_detached};
 use crate::attach::damage;
 use crate::attach::part::Attacher;
 use crate::pools::statistics;
@@ -27,8 +27,6 @@ const SEARCH_STEP: usize = 128;
 const ATTACH_DELAY: Duration = Duration::from_secs(10);
 /// How long a scrub, which is not urgent, waits after the last user or check, but at most for its interval.
 const SCRUB_DELAY: Duration = Duration::from_secs(300);
-/// A scrub that is interrupted repeats at most this many bytes.
-const SCRUB_STEP: u64 = 1 << 30;
 /// How often the engine is asked whether blocks are still unverified.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Other volumes get their turn after this long.

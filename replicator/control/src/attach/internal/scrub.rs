@@ -1,25 +1,30 @@
-//! Scrubs a volume on request, whether it is attached or not, and accepts the loss of its unreadable blocks.
+//! Scrubs a volume on request, whether it is attached or not.
 
-use super::attachment::{COMMAND_TIMEOUT, Internal, internally};
+use super::accept_loss;
+use super::attachment::{Internal, internally};
 use crate::attach::damage;
 use crate::attach::part::Attacher;
 use crate::node::Node;
-use crate::status::{data_status, written};
+use crate::status::data_status;
 use core::ops::Range;
-use engine::{CompareResult, LostAction};
-use metadata::{Attachment, Command, Lifecycle};
-use std::collections::BTreeSet;
+use engine::CompareResult;
+use metadata::{Attachment, Lifecycle};
 use std::sync::Arc;
 use tonic::Status;
-use types::{BlockOp, ErrorCode, LostBlocks, SnapshotId, VolumeId};
+use types::{ErrorCode, VolumeId};
+
+/// A scrub in the background that is interrupted repeats at most this many bytes.
+pub(super) const SCRUB_STEP: u64 = 1 << 30;
 
 /// What a scrub does about the blocks that no replica can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnLoss {
     Report,
     /// Those of the volume are overwritten with zeros. Those of snapshots stay unreadable, but are no longer
-    /// reported.
+    /// reported. This is refused while a replica that may have them is absent (R37).
     Accept,
+    /// Like `Accept`, whatever an absent replica may have.
+    ForceAccept,
 }
 
 /// Scrubs a volume that is attached here, or detached. The work continues if the call is cancelled.
@@ -89,6 +94,29 @@ pub(super) async fn compare(
     bytes: Range<u64>,
     on_loss: OnLoss,
 ) -> Result<CompareResult, Status> {
+    let turn = attacher.comparisons.of(volume);
+    let _shared = turn.read().await;
+    compare_now(attacher, volume, bytes, on_loss).await
+}
+
+/// Like [`compare`], but waits for the other comparisons of the volume, and makes them wait. An engine
+/// refuses a second one, which an administrator should not see for work that was not requested.
+pub(super) async fn compare_alone(
+    attacher: &Attacher,
+    volume: VolumeId,
+    bytes: Range<u64>,
+) -> Result<CompareResult, Status> {
+    let turn = attacher.comparisons.of(volume);
+    let _exclusive = turn.write().await;
+    compare_now(attacher, volume, bytes, OnLoss::Report).await
+}
+
+async fn compare_now(
+    attacher: &Attacher,
+    volume: VolumeId,
+    bytes: Range<u64>,
+    on_loss: OnLoss,
+) -> Result<CompareResult, Status> {
     let compared = attacher.data.compare(volume, bytes.clone()).await;
     let result = compared.map_err(|error| data_status("comparing replicas", &error))?;
     let size =
@@ -97,10 +125,13 @@ pub(super) async fn compare(
         damage::record_comparison(&attacher.node, volume, result.different).await;
     }
     let mut lost = result.lost.clone();
-    if on_loss == OnLoss::Accept && !lost.is_empty() {
+    if on_loss != OnLoss::Report && !lost.is_empty() {
         // Only recorded losses of snapshots can be accepted.
         damage::record_loss(&attacher.node, volume, bytes.clone(), &lost).await;
-        accept(attacher, volume, &lost).await?;
+        if on_loss == OnLoss::Accept {
+            accept_loss::check_all_present(&attacher.node, volume, result.replicas).await?;
+        }
+        accept_loss::accept(attacher, volume, &lost).await?;
         // The losses that the comparison has left out remain, and so must their record.
         if lost.len() >= CompareResult::MAX_LISTED {
             return Ok(result);
@@ -109,39 +140,4 @@ pub(super) async fn compare(
     }
     damage::record_loss(&attacher.node, volume, bytes, &lost).await;
     Ok(result)
-}
-
-async fn accept(attacher: &Attacher, volume: VolumeId, lost: &[LostBlocks]) -> Result<(), Status> {
-    // This comes first, because it is refused before cluster version 3.
-    let snapshots: BTreeSet<SnapshotId> = lost.iter().filter_map(|run| run.snapshot).collect();
-    attacher
-        .node
-        .proposer
-        .propose(Command::AcceptLoss { volume, snapshots }, COMMAND_TIMEOUT)
-        .await?;
-
-    let what = "overwriting the lost blocks";
-    let mut blocks = 0;
-    let mut regions = BTreeSet::new();
-    for run in lost.iter().filter(|run| run.snapshot.is_none()) {
-        for offset in run.offsets() {
-            written(what, attacher.data.lost(volume, offset, LostAction::Accept).await)?;
-            blocks += 1;
-            regions.insert((offset / types::REGION) as u32);
-        }
-    }
-    // The engine counts the blocks as lost until it has checked them again.
-    for region in regions {
-        let _ = attacher.data.recheck(volume, region).await;
-    }
-    written(what, attacher.data.io(volume, BlockOp::Flush).await)?;
-
-    let message =
-        format!("the loss was accepted, and {blocks} blocks of 4 KiB were overwritten with zeros");
-    attacher
-        .node
-        .proposer
-        .propose(Command::RecordAction { volume: Some(volume), message }, COMMAND_TIMEOUT)
-        .await?;
-    Ok(())
 }

@@ -49,8 +49,13 @@ impl ControlService {
         &self,
         volume: VolumeId,
         accept_loss: bool,
+        force: bool,
     ) -> Result<api::CompareReplicasResponse, Status> {
-        let on_loss = if accept_loss { attach::OnLoss::Accept } else { attach::OnLoss::Report };
+        let on_loss = match (accept_loss, force) {
+            (false, _) => attach::OnLoss::Report,
+            (true, false) => attach::OnLoss::Accept,
+            (true, true) => attach::OnLoss::ForceAccept,
+        };
         let result = attach::scrub(&self.0.attacher, volume, on_loss).await?;
         let state = self.0.node.meta.state();
         let lost = result.lost.iter().take(MAX_LOST_LISTED);

@@ -315,8 +315,8 @@ impl Control for ControlService {
         request: Request<CompareReplicasRequest>,
     ) -> Answer<CompareReplicasResponse> {
         audit::about(&request, "volume", &request.get_ref().volume_id);
-        let CompareReplicasRequest { volume_id, accept_loss } = request.into_inner();
-        self.compare(validate::volume_id(&volume_id)?, accept_loss).await.map(Response::new)
+        let CompareReplicasRequest { volume_id, accept_loss, force } = request.into_inner();
+        self.compare(validate::volume_id(&volume_id)?, accept_loss, force).await.map(Response::new)
     }
 
     async fn get_node(&self, _: Request<GetNodeRequest>) -> Answer<GetNodeResponse> {

@@ -3,10 +3,12 @@
 //! bad block, the range is [salvaged](salvage) instead.
 
 use super::hashes::Hashes;
-use super::salvage::{self, Action};
+use super::salvage::{self, Action, History, SourceBlock};
 use super::what_to_copy;
+use crate::api::Output;
 use crate::core::{Answer, Core, Job, Mask, Member, Outcome, Purpose, is_unreadable};
-use types::{BLOCK, Buf, SnapshotId, crc32c};
+use std::collections::BTreeMap;
+use types::{BLOCK, Buf, Epoch, SnapshotId, crc32c};
 use wire::{Block, Digest, Reply, Request, WireError};
 
 /// `len` bytes at `offset` of the live volume (the head), or of a snapshot that the target is
@@ -24,7 +26,7 @@ pub(super) struct Region {
 #[must_use]
 pub(super) enum Copied {
     NotYet,
-    /// The region is identical now.
+    /// The region is identical now, except for [withheld](RegionCopy::withheld) blocks.
     All,
     /// The source has deleted the snapshot.
     SnapshotGone,
@@ -52,8 +54,14 @@ pub(super) struct RegionCopy {
     known: Option<Vec<(u64, u64)>>,
     /// The number of requests in flight.
     in_flight: u32,
-    /// The offsets of the blocks that are read for [`Action::Inspect`].
-    inspected: Vec<u64>,
+    /// The members whose blocks were checked as possible sources.
+    sources: Mask,
+    /// Those of them whose pool was opened while the target was in sync.
+    opened_with_target: Mask,
+    /// By offset, the actions that need another step once their request is answered.
+    unfinished: BTreeMap<u64, Action>,
+    /// The offset of a block for which the plan is [`Action::Withhold`].
+    withheld: Option<u64>,
     is_source_damaged: bool,
     writes_to_source: bool,
 }
@@ -67,7 +75,10 @@ impl RegionCopy {
             stage: Stage::Hashing(Hashes::new(both, region.len)),
             known,
             in_flight: 0,
-            inspected: Vec::new(),
+            sources: Mask::default(),
+            opened_with_target: Mask::default(),
+            unfinished: BTreeMap::new(),
+            withheld: None,
             is_source_damaged: false,
             writes_to_source: false,
         }
@@ -80,6 +91,11 @@ impl RegionCopy {
     /// Whether the source has failed to read a block.
     pub fn is_source_damaged(&self) -> bool {
         self.is_source_damaged
+    }
+
+    /// The offset of a block that the target must keep although it may be outdated, if there is one.
+    pub fn withheld(&self) -> Option<u64> {
+        self.withheld
     }
 
     /// Whether a write to the source may be in flight.
@@ -111,6 +127,8 @@ impl RegionCopy {
             (Outcome::Disconnected, ..) => {
                 return Copied::Failed("a replica was disconnected".into());
             }
+            // The target keeps the block, and the check that follows its return repairs the source.
+            (Outcome::Refused(_), Some(Request::Repair { .. }), _) => {}
             (Outcome::Refused(error), request, _) => {
                 if let Some(end) = self.refused(core, member, request.as_ref(), &error) {
                     return end;
@@ -127,6 +145,11 @@ impl RegionCopy {
             {
                 reports.push((member, blocks));
             }
+            (Outcome::Replied(Reply::Mark(mark)), _, Stage::Checking(_)) => {
+                if mark.lists(core.member(self.region.target).spec.replica) {
+                    self.opened_with_target.add(member);
+                }
+            }
             (
                 Outcome::Replied(Reply::Data { data, crc }),
                 Some(Request::Read { offset, len } | Request::ReadSnapshot { offset, len, .. }),
@@ -138,21 +161,31 @@ impl RegionCopy {
                 if data.len() != len as usize || !is_local && crc32c(data.as_slice()) != crc {
                     return Copied::Failed("data were damaged in transit".into());
                 }
-                let Region { source, target, .. } = self.region;
-                if !self.inspected.contains(&offset) {
-                    let to = if member == target { source } else { target };
-                    self.writes_to_source |= to == source;
-                    self.write(core, to, offset, &data, crc);
-                } else if salvage::contains_own_crc(data.as_slice()) {
-                    self.send(core, target, Request::MarkLost { offset, era: core.era() });
+                self.data_read(core, offset, &data, crc);
+            }
+            (Outcome::Replied(Reply::Done), Some(Request::Repair { .. }), _) => {
+                core.checksums_changed();
+                let replica = core.member(member).spec.replica;
+                core.emit(Output::Repaired { replica, blocks: 1 });
+            }
+            (Outcome::Replied(Reply::Done), Some(Request::RepairChecksum { .. }), _) => {}
+            (Outcome::Replied(Reply::Done), Some(Request::MarkLost { offset, .. }), _) => {
+                *copied += BLOCK;
+                if let Some(Action::MarkLost { expected: Some(crc) }) =
+                    self.unfinished.remove(&offset)
+                {
+                    self.send(
+                        core,
+                        member,
+                        Request::RepairChecksum { snapshot: None, offset, crc },
+                    );
                 }
             }
-            (Outcome::Replied(Reply::Done), Some(request), _) if request.is_change() => {
-                *copied += match request {
-                    Request::Write { data, .. } => data.len() as u64,
-                    Request::WriteZeroes { len, .. } => len,
-                    _ => BLOCK,
-                };
+            (Outcome::Replied(Reply::Done), Some(Request::Write { data, .. }), _) => {
+                *copied += data.len() as u64;
+            }
+            (Outcome::Replied(Reply::Done), Some(Request::WriteZeroes { len, .. }), _) => {
+                *copied += len;
             }
             (Outcome::Replied(_), ..) => {
                 return Copied::Failed("a reply did not match its request".into());
@@ -233,55 +266,99 @@ impl RegionCopy {
         // During the attach, the other members may differ from the source.
         let is_source =
             |member: &Member| core.is_active() && member.is_source() && member.supports_checks();
-        let sources = core.which(is_source).with(Mask::one(source));
+        self.sources = core.which(is_source).with(Mask::one(source));
         self.stage = Stage::Checking(Vec::new());
-        for member in sources.iter() {
+        for member in self.sources.iter() {
             self.send(core, member, request(snapshot));
+            if core.member(member).info.is_some_and(|info| info.opening_mark) {
+                self.send(core, member, Request::OpeningMark);
+            }
         }
         self.send(core, target, request(None));
     }
 
-    fn salvage(&mut self, core: &mut Core, reports: &[(usize, Vec<Block>)]) {
-        let Region { target, offset, len, .. } = self.region;
-        let lags = core.lagging_at_resume().has(target);
+    fn history(&self, core: &Core) -> History {
+        let target = self.region.target;
         // A third member may have been reconciled with the source's block before that was damaged.
         let is_only_target = core.which(|member| member.spec.in_isr).len() == 2;
-        let is_target_valid = core.is_attaching() && is_only_target && !lags;
+        if core.is_attaching() && is_only_target && !core.lagging_at_resume().has(target) {
+            History::Complete
+        } else if core.member(target).spec.sealed == Epoch(0) && !core.member(target).spec.in_isr {
+            History::New
+        } else {
+            History::Returning
+        }
+    }
 
+    fn salvage(&mut self, core: &mut Core, reports: &[(usize, Vec<Block>)]) {
+        let Region { target, offset, len, .. } = self.region;
+        let history = self.history(core);
         let mut actions = Vec::new();
         for block in 0..(len / BLOCK) as usize {
             let mut sources = Vec::new();
             let mut of_target = Block::Lost;
-            for (member, blocks) in reports {
+            for &(member, ref blocks) in reports {
                 let stored = blocks.get(block).filter(|state| **state != Block::Shared);
                 let state = stored.copied().unwrap_or(Block::Verified(Digest::ZEROS));
-                if *member == target {
+                if member == target {
                     of_target = state;
                 } else {
-                    sources.push((*member, state));
+                    self.is_source_damaged |= state.digest().is_none();
+                    let opened_with_target = self.opened_with_target.has(member);
+                    sources.push(SourceBlock { member, state, opened_with_target });
                 }
             }
-            actions.push(salvage::plan(&sources, of_target, is_target_valid));
+            actions.push(salvage::plan(&sources, of_target, history));
         }
 
         let mut at = offset;
-        for run in
-            actions.chunk_by(|a, b| a == b && !matches!(a, Action::MarkLost | Action::Inspect))
-        {
+        for run in actions.chunk_by(|a, b| a == b && matches!(a, Action::Copy(_))) {
             let len = run.len() as u64 * BLOCK;
-            match run[0] {
-                Action::Keep => {}
-                Action::CopyBack => self.read(core, target, at, len),
-                Action::Copy(source) => self.read(core, source, at, len),
-                Action::Inspect => {
-                    self.inspected.push(at);
-                    self.send(core, target, Request::Read { offset: at, len: len as u32 });
-                }
-                Action::MarkLost => {
-                    self.send(core, target, Request::MarkLost { offset: at, era: core.era() })
+            self.carry_out(core, run[0], at, len);
+            at += len;
+        }
+    }
+
+    /// Only a copy from a source covers more than one block.
+    fn carry_out(&mut self, core: &mut Core, action: Action, offset: u64, len: u64) {
+        let request = match action {
+            Action::Keep => return,
+            Action::Withhold => {
+                self.withheld.get_or_insert(offset);
+                return;
+            }
+            Action::Copy(source) => return self.read(core, source, offset, len),
+            Action::MarkLost { .. } => Request::MarkLost { offset, era: core.era() },
+            Action::Supply | Action::Inspect { .. } | Action::CopyBack => {
+                Request::Read { offset, len: BLOCK as u32 }
+            }
+        };
+        self.unfinished.insert(offset, action);
+        self.send(core, self.region.target, request);
+    }
+
+    /// Passes on the `data` that a source or the target has at `offset`.
+    fn data_read(&mut self, core: &mut Core, offset: u64, data: &Buf, crc: u32) {
+        let Region { source, target, snapshot, .. } = self.region;
+        match self.unfinished.remove(&offset) {
+            None => self.write(core, target, offset, data, crc),
+            Some(Action::CopyBack) => {
+                self.writes_to_source = true;
+                self.write(core, source, offset, data, crc);
+            }
+            Some(Action::Inspect { crc }) if salvage::contains_own_crc(data.as_slice()) => {
+                let action = salvage::unproved(self.history(core), Some(crc));
+                self.carry_out(core, action, offset, BLOCK);
+            }
+            Some(_) => {
+                for member in self.sources.iter() {
+                    self.send(
+                        core,
+                        member,
+                        Request::Repair { snapshot, offset, data: data.clone() },
+                    );
                 }
             }
-            at += len;
         }
     }
 

@@ -47,6 +47,9 @@ pub(super) struct Run {
     /// certain to be the same on both sides.
     transferred: Option<SnapshotId>,
     rounds: Rounds,
+    /// The offset of a block that the target keeps although it may be outdated. The pass goes on, because
+    /// the target may supply other blocks, but it cannot succeed.
+    withheld: Option<u64>,
 }
 
 enum Stage {
@@ -108,6 +111,8 @@ pub(super) enum Work {
     Copy(Region, Option<Vec<(u64, u64)>>),
     /// The target has all data and can join.
     Join,
+    /// The resync must end, because the target may have the last intact copy of the block at this offset.
+    Withheld(u64),
 }
 
 impl Run {
@@ -120,6 +125,7 @@ impl Run {
             carried_over: 0,
             transferred: None,
             rounds: Rounds::default(),
+            withheld: None,
         }
     }
 
@@ -303,6 +309,9 @@ impl Run {
         if *active + *marking > 0 || queue.next().is_some() {
             return Work::Nothing;
         }
+        if let Some(offset) = self.withheld {
+            return Work::Withheld(offset);
+        }
         let Some(StoredSnapshot { snapshot, size }) = self.pass.missing else { return Work::Join };
         let left = core::mem::take(dropped);
         if left.is_empty() {
@@ -319,7 +328,9 @@ impl Run {
         Work::Nothing
     }
 
-    pub fn region_copied(&mut self) {
+    /// `withheld` is as for [`Work::Withheld`].
+    pub fn region_copied(&mut self, withheld: Option<u64>) {
+        self.withheld = self.withheld.or(withheld);
         if let Stage::Copying { active, .. } | Stage::Rewinding { active, .. } = &mut self.stage {
             *active -= 1;
         }

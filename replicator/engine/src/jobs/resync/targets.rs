@@ -18,6 +18,10 @@ use wire::Request;
 /// value.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
+/// The delay after a resync that has withheld a block. Only a write to that block or an administrator can
+/// change the outcome.
+const WITHHELD_BACKOFF: Duration = Duration::from_secs(60);
+
 #[derive(Default)]
 pub struct Resyncs {
     /// Indexed by member.
@@ -78,6 +82,14 @@ impl Resyncs {
             } else if let Some(run) = target.run.as_mut().filter(|run| run.is_waiting()) {
                 run.list_snapshots(core);
             }
+        }
+    }
+
+    /// Lets failed resyncs start again at the next tick, because a block that was withheld may be needed
+    /// no longer.
+    pub fn end_backoff(&mut self) {
+        for target in &mut self.targets {
+            target.retry = Instant::default();
         }
     }
 
@@ -189,7 +201,23 @@ fn fill_window(cx: &mut impl Context<Resyncs>, target: usize) {
                 core.set_joining(target, Join::Draining);
                 return poll(cx);
             }
+            Work::Withheld(offset) => return withhold(cx, target, offset),
         }
+    }
+}
+
+/// Leaves the target outside the ISR, because it could join only by overwriting the block at `offset` (R37).
+fn withhold(cx: &mut impl Context<Resyncs>, target: usize, offset: u64) {
+    let reason = format!(
+        "no in-sync replica can read the block at byte {offset}; this replica's copy is kept, but is not \
+         served, because it may be an older version. Restore the file that contains the block, or run \
+         `holdfast volume accept-loss --force`"
+    );
+    abandon(cx, target, &reason);
+    let (own, core) = cx.split();
+    // A member that an attach has left out is tried again at once, in the background.
+    if core.is_active() {
+        own.targets[target].retry = core.now().after(WITHHELD_BACKOFF);
     }
 }
 
@@ -212,6 +240,10 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
     let Region { target, offset, len, .. } = copy.region();
     let copied = copy.answered(core, answer, &mut own.targets[target].progress.copied);
     let is_damage_settled = copy.is_source_damaged() && !matches!(copied, Copied::NotYet);
+    let withheld = copy.withheld();
+    if is_damage_settled {
+        core.set_met_damage(target);
+    }
     match copied {
         Copied::NotYet => {}
         Copied::All => {
@@ -219,7 +251,7 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
             cx.unlock(offset, LockOwner::Job(Job::Copy(id)));
             cx.own().targets[target].progress.compared += len;
             if let Some(run) = cx.own().run(target) {
-                run.region_copied();
+                run.region_copied(withheld);
             }
             fill_window(cx, target);
         }

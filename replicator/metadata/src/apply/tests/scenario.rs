@@ -444,7 +444,13 @@ impl Scenario {
             "shrink" => {
                 Command::ShrinkIsr { volume, epoch, isr_version, remove: replicas(argument(1)) }
             }
-            "grow" => Command::GrowIsr { volume, epoch, isr_version, add: in_sync(replica()) },
+            "grow" => Command::GrowIsr {
+                volume,
+                epoch,
+                isr_version,
+                add: in_sync(replica()),
+                met_damage: false,
+            },
             "snap" => {
                 let named = words.iter().find_map(|word| word.strip_prefix("as="));
                 Command::CreateSnapshot {

@@ -537,6 +537,7 @@ fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
         clean: state.in_use.is_none(),
         write_back: state.isr.write_back,
         checks: true,
+        opening_mark: true,
         unverified: pool.unverified().regions(index, 0).next().is_some(),
         size: state.size,
         boot: pool.boot(),

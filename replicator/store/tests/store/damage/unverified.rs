@@ -107,3 +107,56 @@ fn a_shutdown_keeps_the_list_and_the_checksums_of_what_was_written_since_the_cra
     assert_eq!(listed(&mut node, session, 0), WRITTEN);
     assert_eq!(&check(&mut node, session, request(None, None, false))[..2], "vD");
 }
+
+#[test]
+fn the_mark_of_a_crash_is_remembered_until_a_block_changes_without_a_checksum() {
+    let both = types::IsrMark::new(types::Epoch(1), 1, [replica(1), replica(2)]);
+    let only_other = types::IsrMark::new(types::Epoch(1), 1, [replica(2)]);
+    let none = types::IsrMark::default();
+    let era = types::Era(1);
+    let table = [
+        (both, Request::WriteZeroes { offset: 0, len: BLOCK, era }, both),
+        (both, Request::MarkIsr(types::IsrMark::new(types::Epoch(2), 1, [replica(1)])), both),
+        (both, Request::MarkLost { offset: 0, era }, none),
+        (both, Request::Revert { snapshot: id(1), era }, none),
+        // It was the target of a resync.
+        (only_other, Request::Ping, none),
+    ];
+    for (before_crash, afterwards, expected) in table {
+        let mut node = Node::new(16 * MIB);
+        node.create(1, MIB);
+        let (session, _) = node.attach(1, 1, Role::Engine);
+        assert_eq!(
+            node.ask(session, Request::Snapshot { snapshot: id(1), size: MIB }),
+            Reply::Done
+        );
+        assert_eq!(node.ask(session, Request::MarkIsr(before_crash)), Reply::Done);
+        let mut node = node.restart(1);
+        let (session, _) = node.attach(1, 2, Role::Engine);
+        let reply = node.ask(session, afterwards.clone());
+        assert!(!matches!(reply, Reply::Failed(_)), "{reply:?}");
+        assert_eq!(
+            node.ask(session, Request::OpeningMark),
+            Reply::Mark(expected),
+            "{afterwards:?}"
+        );
+    }
+}
+
+#[test]
+fn a_lost_block_remembers_the_checksum_of_its_content_through_a_crash() {
+    let (mut node, session) = crashed();
+    assert_eq!(node.ask(session, Request::MarkLost { offset: 0, era: types::Era(1) }), Reply::Done);
+    let checksum = Request::RepairChecksum { snapshot: None, offset: 0, crc: 77 };
+    assert_eq!(node.ask(session, checksum), Reply::Done);
+    let len = BLOCK as u32;
+    let state = Request::Check { snapshot: None, base: None, offset: 0, len, trust: false };
+    let damaged = Reply::Blocks(vec![wire::Block::Damaged { expected: Some(77) }]);
+    assert_eq!(node.ask(session, state.clone()), damaged);
+    assert_eq!(node.ask(session, Request::Flush), Reply::Done);
+
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 3, Role::Engine);
+    assert_eq!(node.ask(session, state), damaged);
+    assert!(matches!(node.ask(session, Request::Read { offset: 0, len }), Reply::Failed(_)));
+}

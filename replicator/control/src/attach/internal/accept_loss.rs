@@ -1,0 +1,82 @@
+//! Accepts the loss of the blocks that a scrub could read on no replica.
+
+use super::attachment::COMMAND_TIMEOUT;
+use crate::attach::part::Attacher;
+use crate::convert::node_name;
+use crate::node::Node;
+use crate::status::written;
+use engine::LostAction;
+use metadata::Command;
+use std::collections::BTreeSet;
+use tonic::Status;
+use types::plant::{Bug, planted};
+use types::{BlockOp, ErrorCode, LostBlocks, SnapshotId, VolumeId};
+
+/// Refuses unless a scrub of `compared` replicas has included every one that may have a lost block (R37).
+pub(super) async fn check_all_present(
+    node: &Node,
+    volume: VolumeId,
+    compared: u32,
+) -> Result<(), Status> {
+    node.proposer.catch_up(COMMAND_TIMEOUT).await?;
+    let state = node.meta.state();
+    let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
+    let absent: Vec<String> =
+        record.former_members().map(|replica| node_name(&state, replica.node)).collect();
+    if !absent.is_empty() && !planted(Bug::AcceptWithoutReplica) {
+        return Err(Status::failed_precondition(ErrorCode::ReplicaNotEligible.tag(format!(
+            "nothing was changed: the replica of volume {} on {} is not in sync, and may have intact copies \
+             of the lost blocks. Bring it back and wait for its resync, which repairs them. To destroy \
+             those copies instead, repeat the command with --force",
+            record.name,
+            absent.join(" and "),
+        ))));
+    }
+    if record.isr.len() > compared as usize {
+        return Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(
+            "nothing was changed: a replica has returned during the scrub, and may repair the lost blocks; \
+             repeat the command",
+        )));
+    }
+    Ok(())
+}
+
+/// Overwrites the `lost` blocks of the volume with zeros, and stops reporting those of its snapshots.
+pub(super) async fn accept(
+    attacher: &Attacher,
+    volume: VolumeId,
+    lost: &[LostBlocks],
+) -> Result<(), Status> {
+    // This comes first, because it is refused before cluster version 3.
+    let snapshots: BTreeSet<SnapshotId> = lost.iter().filter_map(|run| run.snapshot).collect();
+    attacher
+        .node
+        .proposer
+        .propose(Command::AcceptLoss { volume, snapshots }, COMMAND_TIMEOUT)
+        .await?;
+
+    let what = "overwriting the lost blocks";
+    let mut blocks = 0;
+    let mut regions = BTreeSet::new();
+    for run in lost.iter().filter(|run| run.snapshot.is_none()) {
+        for offset in run.offsets() {
+            written(what, attacher.data.lost(volume, offset, LostAction::Accept).await)?;
+            blocks += 1;
+            regions.insert((offset / types::REGION) as u32);
+        }
+    }
+    // The engine counts the blocks as lost until it has checked them again.
+    for region in regions {
+        let _ = attacher.data.recheck(volume, region).await;
+    }
+    written(what, attacher.data.io(volume, BlockOp::Flush).await)?;
+
+    let message =
+        format!("the loss was accepted, and {blocks} blocks of 4 KiB were overwritten with zeros");
+    attacher
+        .node
+        .proposer
+        .propose(Command::RecordAction { volume: Some(volume), message }, COMMAND_TIMEOUT)
+        .await?;
+    Ok(())
+}

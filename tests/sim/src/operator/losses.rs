@@ -1,0 +1,67 @@
+//! What the operator does about lost blocks, and the move that trusts a relative with a bad one (R37).
+
+use crate::faults::Damage;
+use crate::node::index;
+use crate::plan::Theme;
+use crate::world::World;
+use metadata::{ClusterVersion, Lifecycle, NewReplica, State, Volume};
+
+impl World {
+    pub(super) fn handle_losses(&mut self, state: &State) {
+        for record in state.volumes.values().filter(|record| record.is_replicated()) {
+            if self.healing && self.waits_for_administrator(record) {
+                self.checks.last_copy.give_up(record.volume);
+                self.accept_loss(record, true);
+            } else if !self.healing
+                && state.lost_blocks(record).next().is_some()
+                && self.rng.one_in(30)
+            {
+                self.accept_loss(record, false);
+            }
+            if self.plan.theme == Theme::BadSectors && !self.healing && self.rng.one_in(10) {
+                self.move_clone_to_damaged_relative(state, record);
+            }
+        }
+    }
+
+    /// Whether a resync has ended with the advice to use `accept-loss --force`.
+    fn waits_for_administrator(&mut self, record: &Volume) -> bool {
+        let node = record.attachment.attached_node();
+        let attached = node.and_then(|node| self.attached_mut(index(node), record.volume));
+        let members = attached.map(|attached| attached.engine.status().members).unwrap_or_default();
+        members.iter().any(|member| member.last_error.contains("accept-loss --force"))
+    }
+
+    fn accept_loss(&mut self, record: &Volume, force: bool) {
+        let in_sync = record.isr.first().and_then(|id| record.replicas.get(id));
+        let Some(node) = record.attachment.attached_node().or(in_sync.map(|replica| replica.node))
+        else {
+            return;
+        };
+        let id = record.volume.to_string();
+        let what = format!("accept the loss of {}, with force: {force}", record.name);
+        self.request_at(vec![index(node)], what, async move |api| {
+            api.accept_loss(&id, force).await
+        });
+    }
+
+    /// Damages a block of a clone's snapshot in a pool, and then moves the clone's only replica there.
+    fn move_clone_to_damaged_relative(&mut self, state: &State, record: &Volume) {
+        let Some(snapshot) = record.source.and_then(|source| source.snapshot()) else { return };
+        let Some(origin) = state.snapshots.get(&snapshot) else { return };
+        let Some(volume) = self.checks.volume(origin.volume) else { return };
+        let is_movable = record.lifecycle == Lifecycle::Live && record.replicas.len() == 1;
+        let Some(from) = record.replicas.values().next().filter(|_| is_movable) else { return };
+        let mut relatives = state.volumes[&origin.volume].replicas.values();
+        let Some(relative) = relatives.find(|replica| replica.node != from.node) else { return };
+        let written: Vec<u32> = self.checks.blocks[volume].written().collect();
+        let Some(block) = self.rng.pick(&written) else { return };
+        let at = self.disk_with(index(relative.node), relative.pool);
+        if state.version >= ClusterVersion::LAST_COPY
+            && self.damage_block(state, at, (relative.replica, Some(snapshot)), block, Damage::Rot)
+        {
+            let to = NewReplica { seed: Some(snapshot), ..self.new_replica(relative.location()) };
+            self.move_replica(record, from, to);
+        }
+    }
+}

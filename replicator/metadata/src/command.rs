@@ -486,7 +486,8 @@ pub enum Command {
     },
     /// Sets [`crate::Losses::replicas_differ`].
     RecordComparison { volume: VolumeId, replicas_differ: bool },
-    /// Stops reporting the recorded lost blocks of these snapshots of the volume.
+    /// Stops reporting the recorded lost blocks of these snapshots of the volume. From cluster version 4,
+    /// it also deletes the former ISR members that lack one of them (R37).
     AcceptLoss { volume: VolumeId, snapshots: BTreeSet<SnapshotId> },
 
     /// Makes `node` a client of the volume, in place of its previous session (R35). `session` must
@@ -540,9 +541,9 @@ impl Command {
             Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
                 ClusterVersion::INTEGRITY
             }
-            Self::GrowIsr { met_damage: true, .. } | Self::ReportLoss { .. } | Self::Scrubbed { .. } => {
-                ClusterVersion::LAST_COPY
-            }
+            Self::GrowIsr { met_damage: true, .. }
+            | Self::ReportLoss { .. }
+            | Self::Scrubbed { .. } => ClusterVersion::LAST_COPY,
             _ => ClusterVersion::FIRST,
         }
     }

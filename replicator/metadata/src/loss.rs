@@ -89,7 +89,8 @@ impl Losses {
     }
 
     /// Whether `run` says nothing new.
-    pub(crate) fn accounts_for(&self, run: &LostBlocks) -> bool {
+    #[must_use]
+    pub fn accounts_for(&self, run: &LostBlocks) -> bool {
         self.is_accepted(run) || self.listed_in(run.snapshot).with(&self.unlisted).covers(run)
     }
 }

@@ -11,13 +11,14 @@
 //! Each sets [`Volume::needs_scrub`]. The scrub repairs what any ISR member has, and records the rest as
 //! lost. A replica outside the ISR is kept until it has joined again, or until no block is lost.
 
-use super::change::{Change, OK, find_at};
+use super::change::{Change, OK, find, find_at};
 use super::refusals::isr_changed;
 use crate::outcome::{Outcome, Refused};
 use crate::state::{Replica, ReplicaState, State, Volume};
 use crate::version::ClusterVersion;
+use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
-use types::{Epoch, IsrVersion, VolumeId};
+use types::{Epoch, IsrVersion, SnapshotId, VolumeId};
 
 impl Volume {
     /// The replicas outside the ISR that have been in it, and whose data still exist.
@@ -77,6 +78,30 @@ impl Change {
     pub(super) fn require_scrub(&mut self, state: &mut State, volume: VolumeId) -> Outcome {
         if state.version >= ClusterVersion::LAST_COPY {
             self.volume(state, volume)?.needs_scrub = true;
+        }
+        OK
+    }
+
+    /// Deletes the former members that lack one of `snapshots`, whose losses an administrator has accepted.
+    /// Those blocks stay lost, so a resync might withhold them forever.
+    pub(super) fn give_up_copies(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        snapshots: &BTreeSet<SnapshotId>,
+    ) -> Outcome {
+        if state.version < ClusterVersion::LAST_COPY {
+            return OK;
+        }
+        let mut given_up = Vec::new();
+        for Replica { replica, .. } in find(state, volume)?.former_members() {
+            let mut records = snapshots.iter().filter_map(|snapshot| state.snapshots.get(snapshot));
+            if records.any(|record| !record.replicas.contains(replica)) {
+                given_up.push(*replica);
+            }
+        }
+        for replica in given_up {
+            self.begin_deletion(state, volume, replica)?;
         }
         OK
     }

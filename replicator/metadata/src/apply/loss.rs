@@ -293,6 +293,6 @@ impl Change {
         }
         record.losses = state.losses_after(&record, &LossReport::default());
         self.put_volume(state, record);
-        OK
+        self.give_up_copies(state, volume, snapshots)
     }
 }

@@ -371,6 +371,16 @@ impl Change {
             return Err(Refused::LastSnapshotReplica { replica, snapshot });
         }
         state.check_deletion(found, entry)?;
+        self.begin_deletion(state, volume, replica)
+    }
+
+    /// Has a replica outside the ISR deleted.
+    pub(super) fn begin_deletion(
+        &mut self,
+        state: &mut State,
+        volume: VolumeId,
+        replica: ReplicaId,
+    ) -> Outcome {
         let found = self.volume(state, volume)?;
         let about = Some((volume, found.epoch));
         if let Some(entry) = found.replicas.get_mut(&replica) {

@@ -180,7 +180,7 @@ impl World {
         true
     }
 
-    /// Completes the resyncs that are running, and returns their number.
+    /// Completes the resyncs that are running and the scrubs that follow, and returns their number.
     fn finish_resyncs(&mut self) -> usize {
         let state = self.cluster.state.clone();
         let mut count = 0;
@@ -196,6 +196,8 @@ impl World {
                     add,
                     met_damage: false,
                 });
+                let Volume { isr_version, .. } = self.cluster.state.volumes[&volume];
+                self.cluster.done(Command::Scrubbed { volume, epoch, isr_version });
                 count += 1;
             }
         }

@@ -1,5 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
+mod last_copy;
+
 use super::*;
 use crate::testing::{Cluster, VOLUME, incarnation, info, info_with, location, pool, replica};
 use metadata::{Command, Done, NewReplica, NodeInfo, NotGrown, PoolClass};

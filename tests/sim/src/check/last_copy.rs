@@ -42,6 +42,8 @@ pub struct LastCopies {
     watched: BTreeMap<Place, Watched>,
     /// The volumes for which an administrator has used `accept-loss --force`.
     given_up: BTreeSet<VolumeId>,
+    /// The blocks whose loss was accepted.
+    zeroed: BTreeSet<Place>,
 }
 
 fn head(volume: VolumeId, blocks: Range<u32>) -> Range<Place> {
@@ -57,6 +59,10 @@ impl LastCopies {
 
     pub(crate) fn overwritten(&mut self, volume: VolumeId, blocks: Range<u32>) {
         self.watched.extract_if(head(volume, blocks), |_, _| true).for_each(drop);
+    }
+
+    pub(super) fn was_zeroed(&self, volume: VolumeId, block: u32) -> bool {
+        self.zeroed.contains(&Place { volume, snapshot: None, block })
     }
 
     /// Called when the data of `volume` go back in time.
@@ -231,6 +237,8 @@ impl World {
     /// Called when the engine on node `n` is to accept the loss of the block at `offset`. It writes zeros
     /// there if the block is still lost.
     pub(crate) fn may_be_zeroed(&mut self, n: usize, id: VolumeId, offset: u64) {
+        let block = (offset / BLOCK) as u32;
+        self.checks.last_copy.zeroed.insert(Place { volume: id, snapshot: None, block });
         let Some(volume) = self.checks.volume(id) else { return };
         let Some(epoch) = self.attached_mut(n, id).map(|attached| attached.epoch) else { return };
         self.next_io += 1;

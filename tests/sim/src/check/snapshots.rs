@@ -148,7 +148,9 @@ impl World {
                     }
                     let held = held.filter(|buf| !types::is_zeros(buf.as_slice()));
                     let corrupted = held.as_ref().is_some_and(|buf| self.is_damaged(buf));
-                    if held != *expected && !corrupted {
+                    let is_zeroed =
+                        held.is_none() && self.checks.last_copy.was_zeroed(record.volume, *block);
+                    if held != *expected && !corrupted && !is_zeroed {
                         let volume = record.volume;
                         let node = replica.node;
                         return self.violation(format!(

@@ -96,6 +96,12 @@ async fn step(attacher: &Attacher, record: &Volume, offset: u64) -> Result<Step,
     if result.different > 0 {
         return Ok(Step::ReplicasDiffer);
     }
+    // The record of a loss is what keeps a replica outside the ISR once the scrub has ended.
+    let state = attacher.node.meta.state();
+    let losses = state.volumes.get(&volume).map(|record| &record.losses);
+    if !result.lost.iter().all(|run| losses.is_some_and(|losses| losses.accounts_for(run))) {
+        return Err(Status::unavailable("the lost blocks have not been recorded"));
+    }
     if end < record.size {
         return Ok(Step::Next(end));
     }

@@ -1,0 +1,103 @@
+//! One bad block and one ordinary event never cost data that another replica has (R37).
+
+use super::*;
+use client::api::{ModifyVolumeRequest, MoveReplicaRequest};
+
+/// Waits until the volume has `count` replicas, all in sync. Returns their nodes.
+async fn settled(client: &Client, id: &str, count: usize) -> Vec<u64> {
+    until("the surplus replicas are gone", async || {
+        let volume = client.get_volume(id).await.ok()?;
+        let nodes = in_sync(&volume);
+        (volume.replicas.len() == count && nodes.len() == count).then_some(nodes)
+    })
+    .await
+}
+
+/// A volume on nodes 1 and 2. Node 2 is down, and the second block has rotted on node 1.
+async fn damaged_while_node_2_is_down(cluster: &mut Cluster) -> (String, nbd::Client) {
+    let one = cluster.client(1);
+    let id = create(&one, &[1, 2]).await;
+    let disk = attach(&one, &id).await;
+    write(&disk, 4096, 2).await;
+    cluster.node(2).kill().unwrap();
+    write(&disk, 0, 1).await;
+    corrupt(cluster, 1, 2);
+    (id, disk)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn replaced_replica_supplies_a_lost_block_when_it_returns() {
+    let mut cluster = Cluster::start_with(3, |daemon| {
+        daemon.set("replace-after-seconds", 5);
+    })
+    .await;
+    let one = cluster.client(1);
+    let (id, disk) = damaged_while_node_2_is_down(&mut cluster).await;
+    until("the rebuild has ended with a loss", async || {
+        let volume = one.get_volume(&id).await.ok()?;
+        (in_sync(&volume) == [1, 3] && !volume.lost.is_empty()).then_some(())
+    })
+    .await;
+    assert!(disk.read(4096, BLOCK).await.is_err());
+
+    cluster.node(2).start().unwrap();
+    settled(&one, &id, 2).await;
+    assert_eq!(disk.read(0, 2 * BLOCK).await.unwrap(), [block(1), block(2)].concat());
+    let found = one.compare_replicas(&id).await.unwrap();
+    assert_eq!((found.repaired_blocks, found.unrepairable_blocks), (0, 0));
+    assert_eq!(losses(&one, &id).await, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn loss_is_not_accepted_while_the_other_replica_reboots() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let (id, disk) = damaged_while_node_2_is_down(&mut cluster).await;
+    let refusal = one.accept_loss(&id, false).await.unwrap_err().to_string();
+    assert!(refusal.contains("nothing was changed") && refusal.contains("--force"), "{refusal}");
+
+    cluster.node(2).start().unwrap();
+    settled(&one, &id, 2).await;
+    assert_eq!(disk.read(4096, BLOCK).await.unwrap(), block(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn moved_clone_does_not_trust_the_relative_in_its_new_pool() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let image = create(&one, &[1, 2]).await;
+    let disk = attach(&one, &image).await;
+    write(&disk, 0, 1).await;
+    let snapshot = one.create_snapshot("image", &image).await.unwrap().snapshot_id;
+    let request = CreateVolumeRequest {
+        source: Some(Source::SourceSnapshotId(snapshot)),
+        repl: 1,
+        ..volume_of("clone", SIZE)
+    };
+    let clone = one.create_volume(request).await.unwrap().volume_id;
+    let from = settled(&one, &clone, 1).await[0];
+    let to = 3 - from;
+    corrupt(&mut cluster, to as usize, 1);
+
+    one.move_replica(MoveReplicaRequest { volume_id: clone.clone(), from, to }).await.unwrap();
+    assert_eq!(settled(&one, &clone, 1).await, [to]);
+    assert_eq!(attach(&one, &clone).await.read(0, BLOCK).await.unwrap(), block(1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn lower_replica_count_keeps_what_either_replica_has() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let id = create(&one, &[1, 2]).await;
+    let disk = attach(&one, &id).await;
+    write(&disk, 0, 1).await;
+    write(&disk, 4096, 2).await;
+    corrupt(&mut cluster, 1, 1);
+    corrupt(&mut cluster, 2, 2);
+
+    let request =
+        ModifyVolumeRequest { volume_id: id.clone(), repl: Some(1), ..Default::default() };
+    one.modify_volume(request).await.unwrap();
+    settled(&one, &id, 1).await;
+    assert_eq!(disk.read(0, 2 * BLOCK).await.unwrap(), [block(1), block(2)].concat());
+}

@@ -10,6 +10,7 @@ mod expand;
 pub(crate) mod fixture;
 mod free_space;
 mod lifecycle;
+mod lost_blocks;
 mod migration;
 mod options;
 mod share_server;

@@ -1,6 +1,7 @@
 //! Bit rot under complete daemons, where it meets snapshots, rebuilds, backups and restarts.
 
 mod last_copy;
+mod reports;
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use clap::{Args as _, FromArgMatches as _};

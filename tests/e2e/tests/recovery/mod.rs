@@ -3,6 +3,7 @@
 mod disks;
 mod full_filesystem;
 mod interrupted;
+mod lost_files;
 mod nodes;
 mod offline;
 mod pools;

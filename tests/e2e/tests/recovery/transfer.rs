@@ -167,7 +167,7 @@ async fn an_interrupted_import_is_never_usable_and_can_be_repeated() {
 }
 
 /// Overwrites the block in the pool of `node` that equals `block`.
-fn corrupt(lab: &Lab, node: u64, block: &[u8]) {
+pub(super) fn corrupt(lab: &Lab, node: u64, block: &[u8]) {
     let pool = File::options().read(true).write(true).open(lab.layout.pool_file(node)).unwrap();
     let mut found = vec![0; block.len()];
     let mut is_at = |at| pool.read_exact_at(&mut found, at).map(|()| found == block).unwrap();

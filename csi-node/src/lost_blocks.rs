@@ -5,7 +5,7 @@
 //! of files go only into the reply to an administrator, never into a log or an Event.
 
 use crate::Error;
-use crate::file_search::{self, MAX_PLACES, push_place};
+use crate::file_search::{self, Found, MAX_PLACES, push_place};
 use crate::service::NodeService;
 use client::api::{Attachment, BlockUse, ByteSpan, LocateLossResponse, LostPlace};
 use core::ops::Range;
@@ -150,7 +150,12 @@ fn locate(root: &File, spans: &[ByteSpan], deadline: Instant) -> io::Result<Loca
         }
     }
 
-    let found = file_search::search(root, &in_use, deadline)?;
+    // A walk would read the lost inodes, after which ext4 may make itself read-only.
+    let found = if uses.values().any(|block_use| *block_use == BlockUse::Metadata) {
+        Found { places: Vec::new(), is_incomplete: true }
+    } else {
+        file_search::search(root, &in_use, deadline)?
+    };
     let mut places = found.places;
     let remainder = if found.is_incomplete { BlockUse::Unspecified } else { BlockUse::Unnamed };
     for offset in in_use {

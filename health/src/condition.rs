@@ -115,7 +115,7 @@ conditions! {
          permanently, run `holdfast volume salvage VOLUME`, which shows what would be lost.";
     BlocksUnreadable, InDanger, "blocks are unreadable, but a replica that is not in sync may have them",
         "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
-         A replica that has left the ISR is kept, because its copies may be intact.",
+         A replica that has left the ISR is kept, because it may have them intact.",
         "First bring back the replica on NODE, and wait for its resync, which repairs the blocks \
          that it has. Do not wipe it. If it is gone permanently, or its resync cannot supply them, \
          restore the affected files, or run `holdfast volume accept-loss VOLUME --force`.";

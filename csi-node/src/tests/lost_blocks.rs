@@ -61,8 +61,9 @@ impl Staged {
         block
     }
 
-    async fn locate(&self, offset: u64) -> Vec<LostPlace> {
-        let spans = vec![ByteSpan { offset, bytes: BLOCK as u64 }];
+    async fn locate(&self, offsets: &[u64]) -> Vec<LostPlace> {
+        let spans =
+            offsets.iter().map(|&offset| ByteSpan { offset, bytes: BLOCK as u64 }).collect();
         let located = self.node.service.locate_lost_blocks(self.volume.parse().unwrap(), spans);
         located.await.unwrap().places
     }
@@ -70,7 +71,7 @@ impl Staged {
     /// XFS frees the blocks of a deleted file in the background.
     async fn wait_until_free(&self, offset: u64) {
         let begun = Instant::now();
-        while self.locate(offset).await[0].block_use() != BlockUse::Free {
+        while self.locate(&[offset]).await[0].block_use() != BlockUse::Free {
             assert!(begun.elapsed() < TIMEOUT);
             sleep(Duration::from_millis(50)).await;
         }
@@ -102,16 +103,18 @@ async fn block_is_traced_to_its_file_or_to_metadata_or_free_space() {
             path: b"/db/ta\nble\xff".to_vec(),
             file_offset: BLOCK as u64,
         };
-        assert_eq!(staged.locate(offset).await, [expected], "{fs_type}");
+        assert_eq!(staged.locate(&[offset]).await, [expected], "{fs_type}");
         assert_eq!(staged.block(offset), content(1), "{fs_type}: a used block was discarded");
-        let superblock = staged.locate(0).await[0].block_use();
+        let superblock = staged.locate(&[0]).await[0].block_use();
         assert!([BlockUse::Metadata, BlockUse::Unnamed].contains(&superblock), "{fs_type}");
+        let beside = staged.locate(&[0, offset]).await;
+        assert_eq!(beside[1].path.is_empty(), superblock == BlockUse::Metadata, "{fs_type}");
         let late = search(&File::open(&stage).unwrap(), &[offset].into(), Instant::now()).unwrap();
         assert!(late.is_incomplete && late.places.is_empty());
 
         let open = File::open(stage.join(name)).unwrap();
         fs::remove_file(stage.join(name)).unwrap();
-        assert_eq!(staged.locate(offset).await[0].block_use(), BlockUse::Unnamed, "{fs_type}");
+        assert_eq!(staged.locate(&[offset]).await[0].block_use(), BlockUse::Unnamed, "{fs_type}");
         drop(open);
         staged.wait_until_free(offset).await;
         staged.node.unstage(&staged.volume).await.unwrap();

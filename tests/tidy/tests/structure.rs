@@ -40,7 +40,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/hostio/src/ublk", "devnode error ring"),
     (
         "replicator/metadata/src/apply",
-        "backup command constraints event failover group history key loss migration node outcome placement share state table version words",
+        "backup byte_ranges command constraints event failover group history index key loss migration node outcome placement share state table version words",
     ),
     (
         "replicator/metadata/src/driver",

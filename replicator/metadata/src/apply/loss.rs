@@ -51,7 +51,11 @@ impl State {
     /// The losses of `volume` after a [`crate::Command::ReportLoss`].
     #[must_use]
     pub fn losses_after(&self, volume: &Volume, report: &LossReport) -> Losses {
-        let known = &volume.losses;
+        self.updated(volume, &volume.losses, report)
+    }
+
+    /// The losses of `volume` after `report`, if they were `known` before.
+    fn updated(&self, volume: &Volume, known: &Losses, report: &LossReport) -> Losses {
         let unchecked = known.blocks.iter().filter(|run| !report.checked.contains(run.offset));
         let existing = unchecked.chain(&report.lost).filter(|run| self.still_exists(volume, run));
         let existing: BTreeSet<LostBlocks> = existing.copied().collect();
@@ -132,12 +136,12 @@ impl State {
 
     pub(super) fn losses_after_revert(&self, volume: &Volume, revert: &Revert) -> Losses {
         let known = &volume.losses;
-        let mut reverted = volume.clone();
-        reverted.losses.blocks.retain(|run| run.snapshot.is_some());
-        reverted.losses.blocks.extend(known.passed_on(None, Some(revert.undo)));
-        reverted.losses.blocks.extend(known.passed_on(Some(revert.to), None));
+        let mut losses = known.clone();
+        losses.blocks.retain(|run| run.snapshot.is_some());
+        losses.blocks.extend(known.passed_on(None, Some(revert.undo)));
+        losses.blocks.extend(known.passed_on(Some(revert.to), None));
         let suspected = known.uncertain_in(Some(revert.to)).without(&known.unlisted);
-        self.losses_after(&reverted, &LossReport { suspected, ..LossReport::default() })
+        self.updated(volume, &losses, &LossReport { suspected, ..LossReport::default() })
     }
 
     /// The losses of `adopted`, given the record `former` that its replica was last listed in.
@@ -147,7 +151,7 @@ impl State {
         };
         let mut losses = Losses { replicas_differ: false, ..former.losses.clone() };
         losses.blocks.retain(|run| run.snapshot.is_none_or(is_own));
-        self.losses_after(&Volume { losses, ..adopted.clone() }, &LossReport::default())
+        self.updated(adopted, &losses, &LossReport::default())
     }
 
     fn still_exists(&self, volume: &Volume, run: &LostBlocks) -> bool {
@@ -233,25 +237,26 @@ impl Change {
         if state.version < ClusterVersion::LAST_COPY || found.losses.blocks.is_empty() {
             return;
         }
-        let mut record = found.clone();
-        record.losses.blocks.extend(found.losses.passed_on(None, Some(snapshot)));
-        record.losses = state.losses_after(&record, &LossReport::default());
-        self.put_volume(state, record);
+        let mut losses = found.losses.clone();
+        losses.blocks.extend(found.losses.passed_on(None, Some(snapshot)));
+        let losses = state.updated(found, &losses, &LossReport::default());
+        self.put_volume(state, Volume { losses, ..found.clone() });
     }
 
     /// Adds what cluster version 4 records to the volumes of an older cluster.
     pub(super) fn upgrade_losses(&mut self, state: &mut State) {
         let mut changed = Vec::new();
         for volume in state.volumes.values() {
-            let mut record = Volume { origin: state.traced_origin(volume), ..volume.clone() };
+            let mut losses = volume.losses.clone();
             for &snapshot in &volume.losses.accepted {
                 let listed = volume.losses.listed_in(Some(snapshot));
-                record.losses.accepted_bytes.insert(snapshot, listed);
+                losses.accepted_bytes.insert(snapshot, listed);
             }
             // A full list may have left out losses anywhere.
             if state.lost_blocks(volume).count() == Losses::MAX_LISTED {
-                record.losses.unlisted = ByteRanges::from(0..volume.size);
+                losses.unlisted = ByteRanges::from(0..volume.size);
             }
+            let record = Volume { losses, origin: state.traced_origin(volume), ..volume.clone() };
             if record != *volume {
                 changed.push(record);
             }
@@ -277,8 +282,8 @@ impl Change {
         volume: VolumeId,
         snapshots: &BTreeSet<SnapshotId>,
     ) -> Outcome {
-        let mut record = find(state, volume)?.clone();
-        let losses = &mut record.losses;
+        let found = find(state, volume)?;
+        let mut losses = found.losses.clone();
         losses.accepted.extend(snapshots);
         if state.version >= ClusterVersion::LAST_COPY {
             for &snapshot in snapshots {
@@ -291,8 +296,8 @@ impl Change {
                 *accepted = accepted.coarsened(share);
             }
         }
-        record.losses = state.losses_after(&record, &LossReport::default());
-        self.put_volume(state, record);
+        let losses = state.updated(found, &losses, &LossReport::default());
+        self.put_volume(state, Volume { losses, ..found.clone() });
         self.give_up_copies(state, volume, snapshots)
     }
 }

@@ -131,10 +131,11 @@ impl Change {
         if let Some(former) = &adoption.former
             && state.version >= ClusterVersion::LAST_COPY
         {
-            let losses = state.adopted_losses(find(state, volume)?, former);
-            let record = self.volume(state, volume)?;
-            record.losses = losses;
-            record.origin = Some(former.family()).filter(|origin| *origin != volume);
+            let adopted = find(state, volume)?;
+            let losses = state.adopted_losses(adopted, former);
+            let origin = Some(former.family()).filter(|origin| *origin != volume);
+            let record = Volume { losses, origin, ..adopted.clone() };
+            self.put_volume(state, record);
         }
         OK
     }

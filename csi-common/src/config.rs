@@ -40,7 +40,7 @@ pub enum ConfigError {
 /// [`ConfigError::Read`], [`ConfigError::Parse`].
 pub fn read_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T, ConfigError> {
     let Some(path) = path else { return Ok(T::default()) };
-    let text = std::fs::read_to_string(path)
+    let text = client::credentials::mirror::read(path, |text| text.parse::<toml::Table>().is_ok())
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     toml::from_str(&text)
         .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: Box::new(source) })

@@ -92,6 +92,11 @@ conditions! {
          data and serve their attached volumes, but nothing is attached, changed or failed over.",
         "Run `holdfast cluster recover --keep NODE` with a node of the side whose data you want. \
          The other side's data are kept as orphans.";
+    RaftHalted, InDanger, "too few nodes can apply the Raft log",
+        "Because of a bug, a committed entry cannot be read or applied. Attached volumes keep \
+         working, but nothing is attached, changed or failed over.",
+        "Save `holdfast support`, and report the bug. Then run `holdfast cluster recover`, which \
+         continues from before that entry, or install a release that can apply it.";
     RaftLogsLost, InDanger, "too few nodes have a usable Raft log",
         "Nodes were reinstalled or rolled back, and there is no quorum that they could rejoin. \
          Their pools still describe the volumes.",
@@ -162,6 +167,10 @@ conditions! {
          That normally takes seconds.",
         "If this lasts, run `holdfast why VOLUME`, and read the log of csi-node on the nodes that it \
          names.";
+    PanicContained, Degraded, "a bug has failed an engine, a pool or a connection",
+        "The replicator caught a panic, and keeps serving everything else. A pool is reopened and \
+         a connection is made again; a volume fails until it is attached again. The disk is not at fault.",
+        "Save `holdfast support`, and report the bug. This is shown for an hour.";
     PoolFailed, Degraded, "a disk is failing or missing",
         "Its pool was closed after an I/O error, or cannot be opened. It is reopened as soon as \
          the disk works. After 5 minutes its replicas are rebuilt in other pools.",
@@ -203,7 +212,8 @@ conditions! {
         "If this lasts for more than a few seconds, run `holdfast why` with the claim, and read the \
          log of the container `controller` in the `holdfast-controller` pods.";
     NodeRejoining, Degraded, "a node is rejoining",
-        "Its Raft log is lost, was rolled back, or is from before a forced recovery.",
+        "Its Raft log is lost, was rolled back, is from before a forced recovery, or has an entry \
+         that it cannot apply.",
         "Wait: NODE gets a new log from the leader by itself. If this persists, its replicator's \
          log has the reason. If the other nodes were rolled back, run `holdfast cluster recover`.";
     NodePartitioned, Degraded, "a node is running but marked down",

@@ -387,8 +387,8 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a replicator restarted, with a `DaemonCrashed` event",
         "One of its threads was hung for 10 s, or was blocked for the I/O timeout on the disk of the data \
-         directory. A `ThreadStalled` event precedes this.",
-        "No action is needed the first time. If the disk causes it repeatedly, replace the disk \
+         directory, which a `ThreadStalled` event precedes. Or the event names a panic.",
+        "Report a panic as a bug. Otherwise no action is needed the first time. If the disk causes it repeatedly, replace the disk \
          or the node.",
     )
     .codes(&[ErrorCode::ThreadHung]),

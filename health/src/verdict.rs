@@ -141,6 +141,7 @@ pub fn assess(seen: &Observation) -> Verdict {
             .into_iter()
             .chain(unmoved_pods(seen, node))
             .chain(duplicates(seen, node))
+            .chain(recent_panic(seen, node))
             .chain(of_filesystems(seen, node));
         for (condition, text) in found.chain(orphans(seen, node)) {
             let reason = Reason::new(condition, text);
@@ -268,15 +269,19 @@ fn quorum(seen: &Observation) -> Option<Reason> {
     let all = voters.clone().count();
     if seen.leader_error.is_some() {
         // A recovery cannot be undone. It is advised only if the nodes themselves have no leader.
-        let mut reports = seen.reports.values().flatten();
+        let reports = seen.reports.values().flatten();
         let knows_leader =
             reports.clone().any(|report| report.leader != 0 && report.suspended.is_empty());
-        if !knows_leader && let Some(report) = reports.find(|report| !report.suspended.is_empty()) {
+        // A halt comes first, because it is why the other suspended nodes cannot rejoin.
+        let suspended = reports.filter(|report| !report.suspended.is_empty());
+        if !knows_leader && let Some(report) = suspended.min_by_key(|report| !report.halted) {
             let text = format!(
                 "no leader responds, and node {} cannot vote: {}",
                 report.name, report.suspended
             );
-            return Some(Reason::new(Condition::RaftLogsLost, text));
+            let condition =
+                if report.halted { Condition::RaftHalted } else { Condition::RaftLogsLost };
+            return Some(Reason::new(condition, text));
         }
         let responding = voters.filter(|node| seen.report(node.node).is_some()).count();
         let text = format!(
@@ -363,6 +368,11 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
         }
         _ => return None,
     })
+}
+
+fn recent_panic(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
+    let report = seen.report(node.node).filter(|report| !report.recent_panic.is_empty())?;
+    Some((Condition::PanicContained, format!("on {}, {}", node.name, report.recent_panic)))
 }
 
 fn duplicates(seen: &Observation, node: &Node) -> Option<(Condition, String)> {

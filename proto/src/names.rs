@@ -205,6 +205,9 @@ names!(EventKind [
     CallRefused,
     DaemonCrashed,
     ThreadStalled,
+    PanicContained,
+    RaftHalted,
+    FileRepaired,
     Notice,
     CaRotated,
 ]);

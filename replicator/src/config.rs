@@ -318,7 +318,7 @@ impl Settings {
     /// # Errors
     /// [`ConfigError::Read`], [`ConfigError::Parse`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let text = credentials::mirror::read(path, |text| text.parse::<toml::Table>().is_ok())
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         file::parse(&text)
             .map_err(|source| ConfigError::Parse { path: path.to_owned(), source: source.into() })

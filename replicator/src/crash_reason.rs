@@ -25,6 +25,12 @@ fn file(data_dir: &Path) -> PathBuf {
 
 /// Logs and saves `reason`, then ends the process, including its hung threads.
 pub fn end(data_dir: &Path, reason: String) -> ! {
+    save(data_dir, reason);
+    hostio::process::exit_now()
+}
+
+/// Logs and saves `reason`, for a daemon that is about to exit.
+pub fn save(data_dir: &Path, reason: String) {
     let (done, finished) = mpsc::channel();
     let file = file(data_dir);
     let save = move || {
@@ -36,16 +42,19 @@ pub fn end(data_dir: &Path, reason: String) -> ! {
     if std::thread::Builder::new().name("crash reason".into()).spawn(save).is_ok() {
         let _ = finished.recv_timeout(SAVE_TIMEOUT);
     }
-    hostio::process::exit_now()
 }
 
 /// Reads and removes the previous daemon's crash reason, if it left one.
 #[must_use]
 pub fn take(data_dir: &Path) -> Option<CrashReason> {
     let file = file(data_dir);
-    let crash = std::fs::read(&file).ok()?;
+    if !file.exists() {
+        return None;
+    }
+    let crash = std::fs::read(&file).ok().and_then(|text| serde_json::from_slice(&text).ok());
     if let Err(error) = std::fs::remove_file(&file) {
         tracing::warn!(file = %file.display(), %error, "cannot remove the crash reason file");
     }
-    serde_json::from_slice(&crash).ok()
+    let reason = "the file with the reason is damaged".to_owned();
+    Some(crash.unwrap_or(CrashReason { unix_ms: hostio::clock::unix_ms(), reason }))
 }

@@ -4,8 +4,9 @@ use crate::config::Config;
 use crate::crash_reason::{self, CrashReason};
 use crate::device::{HostDevices, Inheritance};
 use crate::diagnostics;
-use crate::meta::{self, MetaConfig, MetaError, MetaHandle};
+use crate::meta::{self, MetaConfig, MetaError, Started};
 use crate::net::{self, ListenError, Listeners, ServeError};
+use crate::scrub;
 use crate::storage::HostStorage;
 use client::api::EventKind;
 use control::{ControlPlane, Events, Parts, RunError};
@@ -137,7 +138,8 @@ pub async fn serve(config: Config, mut stopped: watch::Receiver<bool>) -> Result
         .map_err(host(format!("listen on data_address {}", config.data_address)))?;
 
     let (send, outbound) = mpsc::channel(OUTBOUND);
-    let meta = start_metadata(&config, &watchdog, send).await?;
+    let Started { handle: meta, scrub: log_scrub } =
+        start_metadata(&config, &watchdog, send).await?;
     let settings = DataConfig {
         node: config.node,
         credentials: credentials.clone(),
@@ -172,6 +174,8 @@ pub async fn serve(config: Config, mut stopped: watch::Receiver<bool>) -> Result
     let result = match ControlPlane::start(parts).await {
         Ok(mut plane) => {
             log_start(&config);
+            let credentials = credentials.as_ref().and_then(Credentials::path).map(Path::to_owned);
+            plane.spawn(scrub::run(log_scrub, credentials, events.clone()));
             plane.spawn(events.forward(EventKind::ThreadStalled, stalled));
             plane.spawn(beat(watchdog.watch("control", OnHang::Exit)));
             net::serve(plane, listeners, outbound, stopped.clone()).await
@@ -183,6 +187,11 @@ pub async fn serve(config: Config, mut stopped: watch::Receiver<bool>) -> Result
         }
     };
 
+    if let Err(ServeError::Control(error @ (RunError::Panicked(_) | RunError::DataEnded(_)))) =
+        &result
+    {
+        crash_reason::save(&config.data_dir, error.to_string());
+    }
     let node = config.node;
     // Wait for the threads' last writes, so that the next daemon finds the pools unlocked.
     if !tokio::task::spawn_blocking(move || data.shutdown()).await.unwrap_or(false) {
@@ -257,7 +266,7 @@ async fn start_metadata(
     config: &Config,
     watchdog: &Watchdog,
     outbound: mpsc::Sender<(NodeId, Vec<u8>)>,
-) -> Result<MetaHandle, MetaError> {
+) -> Result<Started, MetaError> {
     let member = MetaConfig {
         node: config.node,
         cluster: config.cluster,

@@ -14,4 +14,5 @@ pub mod meta;
 mod net;
 pub mod offline;
 pub mod preflight;
+mod scrub;
 mod storage;

@@ -43,7 +43,8 @@ impl HostStorage {
     ) -> Result<T, PoolError> {
         let path = path.to_owned();
         let cluster = self.cluster;
-        spawn_blocking(move || work(&path, cluster)).await.unwrap_or(Err(PoolError::Ended))
+        let done = spawn_blocking(move || types::catch_panic(|| work(&path, cluster))?);
+        done.await.unwrap_or(Err(PoolError::Ended))
     }
 }
 

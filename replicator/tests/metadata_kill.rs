@@ -25,7 +25,7 @@ fn open(dir: &Path) -> Result<MetaHandle, MetaError> {
         initial_voters: vec![NodeId(1)],
         watchdog: Watchdog::default(),
     };
-    start(config, mpsc::channel(16).0)
+    start(config, mpsc::channel(16).0).map(|started| started.handle)
 }
 
 /// Each writer stores its counter as the process id of its own node.

@@ -1,7 +1,7 @@
 //! A leader returns after the cluster has been recovered without it (R32).
 
-use crate::common::{Cluster, until};
-use client::api::{AddNodeRequest, NodeState, RecoverClusterRequest};
+use crate::common::{Cluster, recover, until};
+use client::api::NodeState;
 use nix::sys::signal::Signal;
 use std::convert::Infallible;
 use tonic::Status;
@@ -13,10 +13,8 @@ use tonic::transport::server::TcpIncoming;
 /// Node 1 is the voter, and node 2 the learner.
 async fn voter_and_learner() -> Cluster {
     let mut cluster = Cluster::start_with(1, |_| {}).await;
-    let control_address = cluster.add().control_address.clone();
-    cluster.node(2).start().unwrap();
-    let learner = AddNodeRequest { node: 2, name: "node-2".into(), control_address };
-    cluster.client(1).add_node(learner).await.unwrap();
+    cluster.add().start().unwrap();
+    cluster.admit(2).await;
     cluster.ready(2).await;
     cluster
 }
@@ -29,13 +27,7 @@ async fn only_voter_steps_down_even_if_it_has_been_removed() {
     let survivor = cluster.client(2);
 
     cluster.node(1).signal(Signal::SIGSTOP).unwrap();
-    until("the survivor is recovered", async || {
-        let preview = RecoverClusterRequest { user: "test".into(), ..Default::default() };
-        let plan = survivor.recover_cluster(preview.clone()).await.ok()?;
-        let request = RecoverClusterRequest { confirmed: Some(plan), ..preview };
-        survivor.recover_cluster(request).await.ok()
-    })
-    .await;
+    recover(&survivor).await;
     survivor.remove_node(1).await.unwrap();
 
     cluster.node(1).signal(Signal::SIGCONT).unwrap();

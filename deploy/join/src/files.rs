@@ -4,8 +4,9 @@ use crate::pool::Traits;
 use crate::registry::Identity;
 use anyhow::{Context as _, Result};
 use client::CONTROL_PORT;
+use client::credentials::mirror::{self, Validator};
+use hostio::media::read_uncached;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -76,13 +77,45 @@ struct CsiNodeFile {
 /// # Errors
 /// The file is unreadable or malformed.
 pub fn read_identity(directory: &Path) -> Result<Option<Identity>> {
-    read_json(&directory.join(IDENTITY))
+    let path = directory.join(IDENTITY);
+    let text = match mirror::read(&path, is_identity) {
+        Ok(text) => text,
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error).with_context(|| path.display().to_string()),
+    };
+    serde_json::from_str(&text).with_context(|| path.display().to_string()).map(Some)
+}
+
+/// Reads the text of the replicator's last configuration.
+pub(crate) fn read_configuration(directory: &Path) -> std::io::Result<String> {
+    mirror::read(&directory.join(REPLICATOR), is_toml)
+}
+
+fn is_identity(text: &str) -> bool {
+    serde_json::from_str::<Identity>(text).is_ok()
+}
+
+fn is_toml(text: &str) -> bool {
+    text.parse::<toml::Table>().is_ok()
+}
+
+/// Verifies the files that are read only when a container starts, and repairs them or their mirrors.
+pub fn scrub(directory: &Path) {
+    let files: [(&str, Validator); 3] =
+        [(IDENTITY, is_identity), (REPLICATOR, is_toml), (CSI_NODE, is_toml)];
+    for (name, is_valid) in files {
+        match mirror::scrub(&directory.join(name), is_valid, read_uncached) {
+            Ok(None) => {}
+            Ok(Some(path)) => tracing::warn!(path = %path.display(), "repaired a damaged file"),
+            Err(error) => tracing::warn!(name, %error, "a file is not protected from a bad sector"),
+        }
+    }
 }
 
 /// The paths of the pools with which the replicator was last configured, if that is known.
 #[must_use]
 pub fn configured_pools(directory: &Path) -> Option<Vec<String>> {
-    let file: toml::Table = fs::read_to_string(directory.join(REPLICATOR)).ok()?.parse().ok()?;
+    let file: toml::Table = read_configuration(directory).ok()?.parse().ok()?;
     let pools = file.get("pools")?.as_array()?;
     pools.iter().map(|pool| Some(pool.get("path")?.as_str()?.to_owned())).collect()
 }
@@ -151,7 +184,9 @@ pub fn write_configuration(
         credentials: directory.join(CREDENTIALS),
     };
     replace(&directory.join(REPLICATOR), &toml::to_string(&replicator)?)?;
-    replace(&directory.join(CSI_NODE), &toml::to_string(&csi_node)?)
+    replace(&directory.join(CSI_NODE), &toml::to_string(&csi_node)?)?;
+    scrub(directory);
+    Ok(())
 }
 
 /// The control API of the node at `address`, as `IP:PORT`.
@@ -164,15 +199,6 @@ pub fn control(address: &str) -> String {
 #[must_use]
 fn bracketed(address: &str) -> String {
     if address.contains(':') { format!("[{address}]") } else { address.to_owned() }
-}
-
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
-    let text = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(error).with_context(|| path.display().to_string()),
-    };
-    serde_json::from_str(&text).with_context(|| path.display().to_string()).map(Some)
 }
 
 /// Replaces a file atomically, even across a power loss.
@@ -190,6 +216,7 @@ fn replace(path: &Path, text: &str) -> Result<()> {
         file.sync_all()
     });
     written.with_context(|| format!("writing {}", new.display()))?;
+    mirror::remove(path);
     fs::rename(&new, path).with_context(|| format!("renaming {}", new.display()))?;
     sync_name(path)
 }
@@ -259,6 +286,27 @@ mod tests {
             write_identity(directory.path(), &own).unwrap();
             assert_eq!(has_been_member(directory.path(), 4), member, "in cluster {cluster}");
         }
+    }
+
+    #[test]
+    fn damaged_identity_is_read_from_its_mirror() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(IDENTITY);
+        write_identity(directory.path(), &identity()).unwrap();
+        scrub(directory.path());
+        let good = fs::read(&path).unwrap();
+        for at in 0..good.len() {
+            let mut bad = good.clone();
+            bad[at] ^= 1;
+            fs::write(&path, bad).unwrap();
+            assert_eq!(read_identity(directory.path()).unwrap(), Some(identity()), "byte {at}");
+        }
+        // Reading this file at offset 0 fails with EIO.
+        fs::remove_file(&path).unwrap();
+        std::os::unix::fs::symlink("/proc/self/mem", &path).unwrap();
+        assert_eq!(read_identity(directory.path()).unwrap(), Some(identity()));
+        scrub(directory.path());
+        assert_eq!(fs::read(&path).unwrap(), good);
     }
 
     #[test]

@@ -104,11 +104,8 @@ impl Leave {
             let socket = entry.file_type()?.is_socket();
             let name = entry.file_name();
             // Credentials are removed because a later installation has a different CA.
-            let generated = [REPLICATOR, CSI_NODE];
-            if socket
-                || name.to_string_lossy().starts_with(CREDENTIALS)
-                || generated.iter().any(|generated| name == *generated)
-            {
+            let generated = [CREDENTIALS, REPLICATOR, CSI_NODE];
+            if socket || generated.iter().any(|file| name.to_string_lossy().starts_with(file)) {
                 remove(&entry.path())?;
             }
         }
@@ -155,7 +152,7 @@ impl Leave {
 
     fn configuration(&self) -> Result<Option<Configuration>> {
         let path = self.at(&self.directory).join(REPLICATOR);
-        match fs::read_to_string(&path) {
+        match crate::files::read_configuration(&self.at(&self.directory)) {
             Ok(text) => toml::from_str(&text).map(Some).context(path.display().to_string()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).context(path.display().to_string()),

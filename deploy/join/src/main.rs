@@ -15,13 +15,15 @@ use join::registry::{Candidate, JoinError, Registry};
 use join::{certificate, cluster};
 use k8s::Kubernetes;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 use types::ErrorCode;
 use uuid::Uuid;
 
+/// How often the files that only a start reads are verified.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(600);
 /// The retry interval while waiting for the initial voters or for a Raft leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeouts of the Kubernetes API are long, because kubelet restarts a failed init container slowly.
@@ -209,9 +211,18 @@ async fn renew(arguments: &Arguments, ca: &Requester) -> Result<()> {
         files::read_identity(&arguments.directory)?.context("--renew: this node has not joined")?;
     tokio::select! {
         () = certificate::renew(ca, &arguments.directory, own.cluster, own.number) => {}
+        () = scrub_forever(&arguments.directory) => {}
         _ = terminate.recv() => {}
     }
     Ok(())
+}
+
+async fn scrub_forever(directory: &Path) {
+    loop {
+        tokio::time::sleep(SCRUB_INTERVAL).await;
+        let directory = directory.to_owned();
+        let _ = tokio::task::spawn_blocking(move || files::scrub(&directory)).await;
+    }
 }
 
 /// Fails if the node lacks something that its replicator needs, and logs all checks.

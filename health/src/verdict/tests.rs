@@ -72,6 +72,28 @@ fn stalled_rebuild_is_reported_with_its_error_instead_of_the_advice_to_wait() {
 }
 
 #[test]
+fn contained_panic_is_shown_with_its_reason() {
+    let mut seen = healthy();
+    report(&mut seen, 2).recent_panic = "a pool was closed: Holdfast panicked: overflow".into();
+    let reason = assess(&seen).reasons.remove(0);
+    assert_eq!(reason.condition, Condition::PanicContained);
+    assert_eq!(reason.text, "on n2, a pool was closed: Holdfast panicked: overflow");
+}
+
+#[test]
+fn halt_is_named_as_the_reason_why_no_leader_responds() {
+    let mut seen = healthy();
+    seen.leader_error = Some("no answer".into());
+    for node in 1..=2 {
+        report(&mut seen, node).suspended = format!("reason {node}");
+    }
+    report(&mut seen, 2).halted = true;
+    let reason = assess(&seen).reasons.remove(0);
+    assert_eq!(reason.condition, Condition::RaftHalted);
+    assert!(reason.text.ends_with("cannot vote: reason 2"), "{}", reason.text);
+}
+
+#[test]
 fn irreversible_advice_needs_certain_facts() {
     fn no_quorum(seen: &mut Observation) {
         seen.leader_error = Some("no answer".into());

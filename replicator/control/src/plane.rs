@@ -49,8 +49,8 @@ pub struct Parts {
 #[derive(Debug, Error)]
 pub enum RunError {
     /// The data thread is gone, and with it everything this node serves.
-    #[error("the data thread ended unexpectedly")]
-    DataEnded,
+    #[error("the data thread ended unexpectedly: {0}")]
+    DataEnded(String),
     /// No disk can be opened, or the only one is not this node's pool (R11).
     #[error(transparent)]
     PoolSwapped(#[from] DiskError),
@@ -150,13 +150,13 @@ impl ControlPlane {
         tokio::select! {
             biased;
             () = stopping => {}
-            () = &mut data_ended => return Err(RunError::DataEnded),
+            reason = &mut data_ended => return Err(RunError::DataEnded(reason)),
             error = failure(handles, &mut self.tasks) => return Err(error),
         }
         tokio::select! {
             biased;
             () = shut_down(handles, drain_servers) => Ok(()),
-            () = data_ended => Err(RunError::DataEnded),
+            reason = data_ended => Err(RunError::DataEnded(reason)),
         }
     }
 }

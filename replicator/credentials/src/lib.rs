@@ -9,7 +9,7 @@
 //! that they can be replaced atomically ([`Credentials::follow`]).
 //!
 //! Reading order: `subject`, `ca`, `identity` (the TLS configuration), `shared` and `file` (loading
-//! and reloading), `removed`, `renewal`, `mandate`. Clusters without Kubernetes also use
+//! and reloading), `mirror`, `removed`, `renewal`, `mandate`. Clusters without Kubernetes also use
 //! `registrar`, `service` and `enrolment`.
 #![forbid(unsafe_code)]
 
@@ -20,6 +20,7 @@ pub mod file;
 mod handshake_limit;
 mod identity;
 pub mod mandate;
+pub mod mirror;
 mod registrar;
 mod removed;
 pub mod renewal;

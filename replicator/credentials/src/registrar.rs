@@ -14,6 +14,7 @@
 
 use crate::ca::CertificateAuthority;
 use crate::error::Error;
+use crate::mirror;
 use crate::secret::{self, digest, read_json, write_json};
 use crate::subject::Subject;
 use core::net::SocketAddr;
@@ -62,7 +63,12 @@ impl Token {
     /// # Errors
     /// [`Error::Read`], [`Error::Damaged`].
     pub fn read(path: &Path) -> Result<Self, Error> {
-        read_json(path)
+        let text = mirror::read(path, Self::is_valid);
+        secret::parse_json(path, &text.map_err(|source| Error::Read { path: path.into(), source })?)
+    }
+
+    pub(crate) fn is_valid(text: &str) -> bool {
+        serde_json::from_str::<Self>(text).is_ok()
     }
 
     /// Writes the token to a file that only its owner can read.
@@ -70,7 +76,7 @@ impl Token {
     /// # Errors
     /// [`Error::Write`].
     pub fn write(&self, path: &Path) -> Result<(), Error> {
-        write_json(path, self)
+        mirror::write(path, &secret::format_json(path, self)?)
     }
 }
 

@@ -48,17 +48,24 @@ pub(crate) fn read(path: &Path) -> Result<String, Error> {
 }
 
 pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T, Error> {
+    parse_json(path, &read(path)?)
+}
+
+/// Parses `text`, which was read from `path`.
+pub(crate) fn parse_json<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, Error> {
     // The parser's own message would quote the file.
-    serde_json::from_str(&read(path)?)
+    serde_json::from_str(text)
         .map_err(|error| Error::Damaged { path: path.to_owned(), line: error.line() })
 }
 
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), Error> {
-    let text = serde_json::to_string_pretty(value);
-    write(
-        path,
-        &text.map_err(|error| Error::Write { path: path.to_owned(), source: error.into() })?,
-    )
+    write(path, &format_json(path, value)?)
+}
+
+/// The text of `value`, which is to be written to `path`.
+pub(crate) fn format_json(path: &Path, value: &impl Serialize) -> Result<String, Error> {
+    serde_json::to_string_pretty(value)
+        .map_err(|error| Error::Write { path: path.to_owned(), source: error.into() })
 }
 
 /// Appends a suffix: `credentials.pem` and `previous` give `credentials.pem.previous`.

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::file::{PREVIOUS, Texts};
 use crate::identity::TlsIdentity;
+use crate::mirror;
 use crate::removed::RemovedNodes;
 use crate::secret::{self, on_disk, with_suffix};
 use core::time::Duration;
@@ -104,7 +105,12 @@ impl Credentials {
         }
         if let Some(path) = self.path() {
             // The removal must be durable before it takes effect.
-            on_disk(path, |path| secret::remove(&with_suffix(path, PREVIOUS))).await?;
+            let previous = with_suffix(path, PREVIOUS);
+            on_disk(&previous, |previous| {
+                mirror::remove(previous);
+                secret::remove(previous)
+            })
+            .await?;
         }
         if let Some(identity) = self.identity().as_mut().filter(|now| now.ca() == ca) {
             *identity = Arc::new(identity.without_previous_ca()?);

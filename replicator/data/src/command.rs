@@ -16,7 +16,7 @@ use std::os::unix::net::UnixListener;
 use store::{Admin, PoolStats, ReplicaInfo, StoreError};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot};
-use types::{Epoch, InSync, IsrVersion, PoolId, ReplicaId, SnapshotId, VolumeId};
+use types::{Epoch, InSync, IsrVersion, Panic, PoolId, ReplicaId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo, WireError};
 
 /// The attachment that an engine serves; see [`engine::EngineConfig`].
@@ -83,6 +83,17 @@ pub enum DataError {
     Ended,
 }
 
+/// What a panic has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Victim {
+    /// It is closed, and the receiver reopens it as after [`DataEvent::PoolClosed`].
+    Pool(PoolId),
+    /// [`DataEvent::EngineFailed`] has been sent.
+    Volume(VolumeId),
+    /// A connection on the data port is broken, and its engine connects again.
+    Connection,
+}
+
 /// What the data thread reports to the control plane on its own initiative.
 #[derive(Clone, Debug)]
 pub enum DataEvent {
@@ -122,8 +133,10 @@ pub enum DataEvent {
     /// The pool was closed because of this errno (R13). Its lock is released with its last disk
     /// operation. The receiver reopens it and calls [`super::PoolThread::serve_pool`].
     PoolClosed { pool: PoolId, errno: i32 },
-    /// A data thread has panicked.
-    Panicked,
+    /// A panic has failed `victim`, and the thread keeps running.
+    PanicContained { victim: Victim, panic: Panic },
+    /// A panic has ended a data thread.
+    Panicked(Panic),
     /// A local engine found a replica missing, or not the one that it should be (R11).
     ReplicaFailed {
         /// See [`metadata::Command::ReplicaRolledBack`].

@@ -12,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
-use types::{BlockResult, Instant, IoId, VolumeId};
+use types::{BlockResult, Epoch, Instant, IoId, VolumeId};
 use wire::{Hello, Request};
 
 /// Delay before the next `accept` after one failed, usually for lack of file descriptors.
@@ -44,12 +44,30 @@ pub(crate) enum SessionClient {
     Sealer(u64),
 }
 
+/// The volume and the epoch of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Attachment {
+    volume: VolumeId,
+    epoch: Epoch,
+}
+
+impl Attachment {
+    pub(crate) const fn of(hello: &Hello) -> Self {
+        Self { volume: hello.volume, epoch: hello.epoch }
+    }
+}
+
+struct Session {
+    client: SessionClient,
+    attachment: Attachment,
+}
+
 pub(crate) struct Context {
     now: Instant,
     ring: Ring,
     work: VecDeque<Work>,
     alarm: Alarm,
-    sessions: BTreeMap<SessionId, SessionClient>,
+    sessions: BTreeMap<SessionId, Session>,
     last_session: u64,
     interactive_until: Instant,
     events: UnboundedSender<DataEvent>,
@@ -148,7 +166,7 @@ impl Context {
     pub(crate) fn open_session(&mut self, client: SessionClient, hello: Hello) -> SessionId {
         self.last_session += 1;
         let session = SessionId(self.last_session);
-        self.sessions.insert(session, client);
+        self.sessions.insert(session, Session { client, attachment: Attachment::of(&hello) });
         self.queue(Work::Store(store::Input::Open { session, hello }));
         session
     }
@@ -174,7 +192,11 @@ impl Context {
     }
 
     pub(crate) fn session_client(&self, session: SessionId) -> Option<SessionClient> {
-        self.sessions.get(&session).copied()
+        self.sessions.get(&session).map(|session| session.client)
+    }
+
+    pub(crate) fn session_attachment(&self, session: SessionId) -> Option<Attachment> {
+        self.sessions.get(&session).map(|session| session.attachment)
     }
 
     /// Removes a session without notifying the store, which has closed it itself. Its queued requests
@@ -182,6 +204,6 @@ impl Context {
     pub(crate) fn forget_session(&mut self, session: SessionId) -> Option<SessionClient> {
         self.work
             .retain(|work| !matches!(work, Work::Request(request) if request.link == session.0));
-        self.sessions.remove(&session)
+        self.sessions.remove(&session).map(|session| session.client)
     }
 }

@@ -229,6 +229,8 @@ impl Frontends {
         else {
             return;
         };
+        #[cfg(test)]
+        crate::planted::in_frontend(&result);
         let status = frontend.on_block_done(id, result, cx.ring());
         cx.alarm().set(frontend.deadline());
         if status == Status::Closed {
@@ -333,6 +335,18 @@ impl Frontends {
                 cx.ring().cancel(Token { owner, op: 0 });
             }
         }
+    }
+
+    /// Drops a front-end that has panicked, and returns its volume. Completions of the operations that
+    /// it still has in the ring are ignored.
+    pub(crate) fn discard(&mut self, cx: &mut Context, owner: u32) -> Option<VolumeId> {
+        let volume = self.entries.get(&owner)?.volume;
+        // Stopping cancels those operations, which keep its descriptors open.
+        if let Err(panic) = types::catch_panic(|| self.stop(cx, owner)) {
+            warn!(%volume, %panic, "a front-end could not be stopped");
+        }
+        self.remove(cx, owner);
+        Some(volume)
     }
 
     /// Removes a front-end or listener that has no operation in the ring any more.

@@ -12,7 +12,8 @@
 //!     ╰────BlockResult─────╯
 //! ```
 //!
-//! `thread` holds the event loop and only routes between the parts, each of which owns its state:
+//! `thread` holds the event loop and only routes between the parts, each of which owns its state.
+//! A panic fails only the pool, volume or connection whose code was running (`thread/panics.rs`).
 //!
 //! | module | state |
 //! |---|---|
@@ -38,6 +39,8 @@ mod local_store;
 mod meter;
 mod net;
 mod owner;
+#[cfg(test)]
+mod planted;
 mod pool;
 mod pool_thread;
 mod sealers;
@@ -46,7 +49,9 @@ mod volumes;
 mod write_back_log;
 
 pub use boot_file::BootFile;
-pub use command::{Answer, Command, DataError, DataEvent, Diversion, EngineSpec, SnapshotJob};
+pub use command::{
+    Answer, Command, DataError, DataEvent, Diversion, EngineSpec, SnapshotJob, Victim,
+};
 pub use grants::{Grants, Verdict};
 pub use handle::{DataHandle, Responder, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};

@@ -4,7 +4,7 @@
 //! open, and with it the lock, so the pool cannot be reopened before the last one has ended (R12).
 
 use crate::command::{Answer, DataError, DataEvent};
-use crate::context::{Context, Work};
+use crate::context::{Attachment, Context, Work};
 use crate::meter::{IoStatistics, Meter, Operation};
 use crate::owner::POOL;
 use crate::pool::OpenPool;
@@ -14,7 +14,11 @@ use std::collections::BTreeMap;
 use store::{Admin, Event, Input, IoId, IoResult, Output, SessionId, Store};
 use tracing::warn;
 use types::{BufMut, Instant, PoolId};
-use wire::{Reply, WireError};
+use wire::{Hello, Reply, WireError};
+
+/// An attachment is refused once this many of its requests have made the store panic. A single panic
+/// may have had another cause.
+const MAX_PANICS: usize = 2;
 
 /// A disk operation in flight.
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +46,17 @@ pub(crate) struct LocalStore {
     checksum_errors: u64,
     admin_answers: BTreeMap<u64, Answer<()>>,
     last_admin: u64,
+    /// The sender of each request during which the store has panicked.
+    blamed: Vec<Attachment>,
+}
+
+fn is_banned(blamed: &[Attachment], hello: &Hello) -> bool {
+    blamed.iter().filter(|sender| **sender == Attachment::of(hello)).count() >= MAX_PANICS
+}
+
+fn refuse(session: SessionId, reason: &str, outputs: &mut Vec<Output>) {
+    let reply = Reply::Failed(WireError::Refused { reason: reason.to_owned() });
+    outputs.extend([Output::Reply { session, seq: 0, reply }, Output::CloseSession { session }]);
 }
 
 impl LocalStore {
@@ -52,12 +67,12 @@ impl LocalStore {
             (pool, Input::Open { session, hello })
                 if pool.as_ref().is_none_or(|open| open.id != hello.pool) =>
             {
-                let reason = "its pool is out of service".to_owned();
-                let reply = Reply::Failed(WireError::Refused { reason });
-                outputs.extend([
-                    Output::Reply { session, seq: 0, reply },
-                    Output::CloseSession { session },
-                ]);
+                refuse(session, "its pool is out of service", outputs);
+            }
+            // Its engine would resend the request, and close the pool of all other volumes again.
+            (_, Input::Open { session, hello }) if is_banned(&self.blamed, &hello) => {
+                let reason = "a request of this attachment has repeatedly made its pool panic";
+                refuse(session, reason, outputs);
             }
             (Some(pool), input) => pool.store.take(now, input, outputs),
             (None, Input::Admin { op, .. }) => {
@@ -67,6 +82,11 @@ impl LocalStore {
             }
             (None, _) => {}
         }
+    }
+
+    /// Records that a request of `attachment` has made the store panic.
+    pub(crate) fn blame(&mut self, attachment: Attachment) {
+        self.blamed.push(attachment);
     }
 
     /// Takes over a reopened pool.

@@ -63,6 +63,9 @@ pub enum PoolError {
     },
     #[error("cannot listen on {address}, the data port of a further pool: {source}")]
     Listen { address: SocketAddr, source: io::Error },
+    /// Reading or formatting the pool has met a bug.
+    #[error(transparent)]
+    Panicked(#[from] types::Panic),
     /// The thread exited without reporting a cause.
     #[error("the data thread ended while starting")]
     Ended,

@@ -6,6 +6,10 @@
 //! for the ring. The drawback of a single thread is that a slow step delays every volume of the
 //! pool, so no step may block.
 
+mod panics;
+#[cfg(test)]
+mod tests;
+
 use crate::command::{Command, DataEvent};
 use crate::context::{Context, SessionClient, Work};
 use crate::directory::Directory;
@@ -21,6 +25,7 @@ use crate::volumes::{Stopped, Volume, Volumes};
 use flow::{Budgets, Class, PoolScheduler, Submission};
 use hostio::watchdog::{OnHang, Pulse};
 use hostio::{Completion, Ring, Waker};
+use panics::Part;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
@@ -28,7 +33,7 @@ use std::time::Duration;
 use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
-use types::{Instant, VolumeId};
+use types::{Instant, PoolId, VolumeId, catch_panic};
 use wire::Reply;
 
 const RING_ENTRIES: u32 = 1024;
@@ -67,20 +72,16 @@ pub(crate) fn main(
 ) {
     match Thread::new(config, listener, directory, commands, events) {
         Ok(mut thread) => {
-            if ready.send(Ok(thread.cx.ring().waker())).is_ok() {
-                thread.run();
+            if ready.send(Ok(thread.cx.ring().waker())).is_ok()
+                && let Err(panic) = catch_panic(|| thread.run())
+            {
+                thread.cx.report(DataEvent::Panicked(panic.clone()));
+                // The thread's owner learns from the join that it did not exit cleanly.
+                std::panic::resume_unwind(Box::new(panic));
             }
         }
         Err(error) => {
             let _ = ready.send(Err(error));
-        }
-    }
-}
-
-impl Drop for Thread {
-    fn drop(&mut self) {
-        if std::thread::panicking() {
-            self.cx.report(DataEvent::Panicked);
         }
     }
 }
@@ -139,8 +140,10 @@ impl Thread {
             if self.cx.has_work() {
                 continue;
             }
-            self.store.persist(&mut self.store_outputs);
-            self.route_store_outputs();
+            self.run_as(Part::Store, |thread| {
+                thread.store.persist(&mut thread.store_outputs);
+                thread.route_store_outputs();
+            });
             let waited = self.wait(&mut completions);
             self.pulse.beat();
             if let Err(error) = waited {
@@ -189,10 +192,13 @@ impl Thread {
         match Owner::from(completion.token.owner) {
             Owner::Pool => self.store.completed(cx, completion),
             Owner::Listener => self.net.accept_completed(cx, completion),
-            Owner::Connection(owner) => self.connection_completed(owner, completion),
-            Owner::Frontend(_) => {
-                self.frontends.completed(cx, &mut self.volumes, &mut self.linger, completion);
-            }
+            Owner::Connection(owner) => self.run_as(Part::Connection(owner), |thread| {
+                thread.connection_completed(owner, completion);
+            }),
+            Owner::Frontend(_) => self.run_as(Part::Frontend(completion.token.owner), |thread| {
+                let Self { cx, frontends, volumes, linger, .. } = thread;
+                frontends.completed(cx, volumes, linger, completion);
+            }),
         }
     }
 
@@ -212,14 +218,17 @@ impl Thread {
                     if let store::Input::Disconnected { session } = input {
                         self.scheduler.remove(session.0);
                     }
-                    self.store.step(self.cx.now(), input, &mut self.store_outputs);
-                    self.route_store_outputs();
+                    self.run_as(Part::stepped_by(&input), |thread| thread.step_store(input));
                 }
                 Work::Engine(volume, input) => {
                     new_requests |= matches!(input, engine::Input::Io { .. });
-                    self.step_engine(volume, input);
+                    self.run_as(Part::Engine(volume), |thread| thread.step_engine(volume, input));
                 }
-                Work::Frontend(id, result) => self.frontends.respond(&mut self.cx, id, result),
+                Work::Frontend(id, result) => {
+                    self.run_as(Part::Frontend(frontend::owner_of(id)), |thread| {
+                        thread.frontends.respond(&mut thread.cx, id, result);
+                    });
+                }
             }
         }
     }
@@ -230,6 +239,22 @@ impl Thread {
             return self.cx.next_work();
         };
         Some(Work::Store(store::Input::Request { session: SessionId(link), seq, request }))
+    }
+
+    fn step_store(&mut self, input: store::Input) {
+        #[cfg(test)]
+        crate::planted::in_store(&input);
+        self.store.step(self.cx.now(), input, &mut self.store_outputs);
+        self.route_store_outputs();
+    }
+
+    /// Drops the store and ends its sessions. Returns the id of the pool if it was open.
+    fn close_pool(&mut self) -> Option<PoolId> {
+        let pool = self.store.close();
+        for session in self.cx.sessions() {
+            self.session_closed(session);
+        }
+        pool
     }
 
     fn route_store_outputs(&mut self) {
@@ -279,6 +304,11 @@ impl Thread {
     fn step_engine(&mut self, id: VolumeId, input: engine::Input) {
         let mut outputs = std::mem::take(&mut self.engine_outputs);
         self.volumes.step(&mut self.cx, id, input, &mut outputs);
+        self.route_engine_outputs(id, &mut outputs);
+        self.engine_outputs = outputs;
+    }
+
+    fn route_engine_outputs(&mut self, id: VolumeId, outputs: &mut Vec<engine::Output>) {
         for output in outputs.drain(..) {
             if let Some(volume) = self.volumes.get_mut(id)
                 && let Some(stopped) = volume.perform(&mut self.cx, &mut self.net, output)
@@ -286,7 +316,6 @@ impl Thread {
                 self.engine_stopped(id, stopped);
             }
         }
-        self.engine_outputs = outputs;
     }
 
     fn engine_stopped(&mut self, id: VolumeId, stopped: Stopped) {
@@ -372,9 +401,29 @@ impl Thread {
         loop {
             match self.commands.try_recv() {
                 Ok(Command::Shutdown) | Err(TryRecvError::Disconnected) => return false,
-                Ok(command) => self.route_command(command),
+                Ok(command) => match Part::called_by(&command) {
+                    Some(part) => self.run_as(part, |thread| thread.route_command(command)),
+                    None => self.route_command(command),
+                },
                 Err(TryRecvError::Empty) => return true,
             }
+        }
+    }
+
+    fn statistics(&mut self) -> Statistics {
+        let now = self.cx.now();
+        let mut volumes = Vec::new();
+        for id in self.volumes.ids() {
+            self.run_as(Part::Engine(id), |thread| {
+                volumes.extend(thread.volumes.get(id).map(|volume| volume.statistics(now)));
+            });
+        }
+        let closed = store::PoolStats { failed: true, ..Default::default() };
+        Statistics {
+            pool: self.store.open().map_or(closed, store::Store::stats),
+            disk: self.store.disk_statistics(now),
+            checksum_errors: self.store.checksum_errors(),
+            volumes,
         }
     }
 
@@ -390,10 +439,7 @@ impl Thread {
             }
             Command::Listen => net.listen(cx),
             Command::ClosePool { answer } => {
-                store.close();
-                for session in cx.sessions() {
-                    self.session_closed(session);
-                }
+                self.close_pool();
                 let _ = answer.send(Ok(()));
             }
             Command::Unverified { answer } => {
@@ -412,13 +458,7 @@ impl Thread {
                 let _ = answer.send(store.open().map(store::Store::stats));
             }
             Command::Statistics { answer } => {
-                let closed = store::PoolStats { failed: true, ..Default::default() };
-                let _ = answer.send(Ok(Statistics {
-                    pool: store.open().map_or(closed, store::Store::stats),
-                    disk: store.disk_statistics(cx.now()),
-                    checksum_errors: store.checksum_errors(),
-                    volumes: volumes.statistics(cx.now()),
-                }));
+                let _ = answer.send(Ok(self.statistics()));
             }
             Command::Seal { hello, address, answer } => {
                 sealers.start(cx, net, hello, address, answer);

@@ -16,6 +16,7 @@ mod ioctl;
 pub mod killed;
 pub mod loop_backing;
 pub mod loopdev;
+pub mod media;
 pub mod mountinfo;
 pub mod namespace;
 pub mod nbd;

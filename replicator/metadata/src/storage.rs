@@ -22,7 +22,7 @@ pub struct HardState {
     pub suspended: Option<Suspension>,
 }
 
-/// Why a member's log cannot be trusted (R32).
+/// Why a member takes no part in Raft (R32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum Suspension {
     #[error("its Raft log is missing, damaged or older than its pool")]
@@ -34,6 +34,9 @@ pub enum Suspension {
     Diverged,
     #[error("its Raft log is from before a forced recovery of the cluster")]
     Superseded,
+    /// Only reported, and never stored.
+    #[error("it cannot apply its Raft log")]
+    Halted,
 }
 
 /// One log entry.

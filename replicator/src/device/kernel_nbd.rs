@@ -10,6 +10,7 @@ use control::data_status;
 use core::sync::atomic::AtomicBool;
 use core::sync::atomic::Ordering::Relaxed;
 use core::time::Duration;
+use credentials::mirror;
 use hostio::nbd::{NbdDevice, Spec};
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -69,8 +70,8 @@ pub(super) fn inherit(config: &Config) -> Vec<(VolumeId, Note, NbdDevice)> {
     let mut inherited = Vec::new();
     for (device, name) in hostio::nbd::find(&backends(config)) {
         let noted = name.parse::<VolumeId>().ok().and_then(|volume| {
-            let text = std::fs::read(note_of(&config.data_dir, volume)).ok()?;
-            let note: Note = serde_json::from_slice(&text).ok()?;
+            let text = mirror::read(&note_of(&config.data_dir, volume), Note::is_valid).ok()?;
+            let note: Note = serde_json::from_str(&text).ok()?;
             (note.device == device.path()).then_some((volume, note))
         });
         match noted {
@@ -84,7 +85,8 @@ pub(super) fn inherit(config: &Config) -> Vec<(VolumeId, Note, NbdDevice)> {
             }
         }
     }
-    // Remove the notes of devices that no longer exist, as after a reboot.
+    // Remove the notes of devices that no longer exist, as after a reboot. All mirrors go, too:
+    // resuming a device writes its note again.
     for entry in std::fs::read_dir(notes(&config.data_dir)).into_iter().flatten().flatten() {
         let path = entry.path();
         let kept = |volume: &VolumeId| note_of(&config.data_dir, *volume) == path;
@@ -235,7 +237,11 @@ impl KernelNbd {
             let mut file = File::create(&fresh)?;
             file.write_all(text.as_bytes())?;
             file.set_modified(stamp(served.unwrap_or_else(hostio::clock::boottime)))?;
-            std::fs::rename(&fresh, &path)
+            mirror::remove(&path);
+            std::fs::rename(&fresh, &path)?;
+            // The note works without its mirror.
+            let _ = mirror::create(&path, &text);
+            Ok(())
         };
         let reserve = self.reserve.clone();
         blocking("save a device note for the next daemon", move || reserve.retry(write)).await
@@ -247,6 +253,7 @@ impl KernelNbd {
 
     /// Deletes the note, so that the next daemon does not resume the device.
     pub(super) fn disown(&self) {
+        mirror::remove(&self.note);
         let _ = std::fs::remove_file(&self.note);
     }
 

@@ -37,6 +37,10 @@ impl Note {
     pub(super) fn text(&self) -> io::Result<String> {
         Ok(serde_json::to_string(self)?)
     }
+
+    pub(super) fn is_valid(text: &str) -> bool {
+        serde_json::from_str::<Self>(text).is_ok()
+    }
 }
 
 /// A device that the previous daemon left.

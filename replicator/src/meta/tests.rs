@@ -30,7 +30,7 @@ fn config(dir: &Path, node: u64, voters: u64) -> MetaConfig {
 /// Starts a member whose messages go to the others in `routes`.
 fn run(dir: &Path, node: u64, voters: u64, routes: &Routes) -> MetaHandle {
     let (sender, mut outbound) = mpsc::channel::<(NodeId, Vec<u8>)>(1024);
-    let handle = start(config(dir, node, voters), sender).unwrap();
+    let handle = start(config(dir, node, voters), sender).unwrap().handle;
     routes.lock().unwrap().insert(NodeId(node), handle.clone());
     let routes = Arc::clone(routes);
     tokio::spawn(async move {
@@ -133,7 +133,7 @@ async fn commands_commit_while_sled_hangs() {
     };
     let config = MetaConfig { watchdog, ..config(dir.path(), 1, 1) };
     let log = config.dir.join("raft.wal");
-    let handle = thread::start_with(config, mpsc::channel(16).0, Arc::new(gate)).unwrap();
+    let handle = thread::start_with(config, mpsc::channel(16).0, Arc::new(gate)).unwrap().handle;
     handle.watch_status().wait_for(|status| status.role == Role::Leader).await.unwrap();
     let mut longest = 0;
     let mut last = 0;

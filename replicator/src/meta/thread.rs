@@ -3,6 +3,7 @@
 
 use super::applied::{Applied, Gate};
 use super::error::MetaError;
+use super::scrub::{LogScrub, SharedWal};
 use super::wal::{Identity, Wal};
 use control::raft::{Member, MetaHandle, Request};
 use hostio::watchdog::{OnHang, Pulse, Watchdog};
@@ -11,13 +12,12 @@ use metadata::{
 };
 use runtime::Instant;
 use std::collections::BTreeSet;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
-use types::{ClusterId, EngineInstance, NodeId};
+use types::{ClusterId, EngineInstance, NodeId, catch_panic};
 
 /// Raft's tick. An election starts 1 to 2 s after the leader's last message.
 const TICK: Duration = Duration::from_millis(100);
@@ -39,9 +39,21 @@ pub struct MetaConfig {
     pub watchdog: Watchdog,
 }
 
+impl MetaConfig {
+    const fn identity(&self) -> Identity {
+        Identity { cluster: self.cluster, node: self.node }
+    }
+}
+
+/// A running metadata member.
+pub struct Started {
+    pub handle: MetaHandle,
+    pub scrub: LogScrub,
+}
+
 /// Wraps the log, and tells the watchdog and the handles when the thread is waiting for the disk.
 struct SlowLog {
-    wal: Wal,
+    wal: SharedWal,
     pulse: Arc<Pulse>,
     writing_since: watch::Sender<Option<Instant>>,
 }
@@ -50,7 +62,7 @@ impl SlowLog {
     fn wait<T>(&mut self, action: impl FnOnce(&mut Wal) -> T) -> T {
         self.pulse.disk();
         self.writing_since.send_replace(Some(Instant::now()));
-        let result = action(&mut self.wal);
+        let result = action(&mut self.wal.lock());
         self.writing_since.send_replace(None);
         self.pulse.beat();
         result
@@ -103,7 +115,7 @@ fn bootstrap(config: &MetaConfig) -> Result<LogContents, MetaError> {
 pub fn start(
     config: MetaConfig,
     outbound: mpsc::Sender<(NodeId, Vec<u8>)>,
-) -> Result<MetaHandle, MetaError> {
+) -> Result<Started, MetaError> {
     start_with(config, outbound, Arc::new(|_| {}))
 }
 
@@ -112,7 +124,7 @@ pub(super) fn start_with(
     config: MetaConfig,
     outbound: mpsc::Sender<(NodeId, Vec<u8>)>,
     gate: Gate,
-) -> Result<MetaHandle, MetaError> {
+) -> Result<Started, MetaError> {
     if config.node == NodeId(0) {
         return Err(MetaError::Config {
             field: "node",
@@ -120,22 +132,25 @@ pub(super) fn start_with(
             accepted: "ids start at 1",
         });
     }
-    let identity = Identity { cluster: config.cluster, node: config.node };
-    let (wal, contents) = match Wal::open(&config.dir, identity, || bootstrap(&config)) {
-        Err(error @ (MetaError::LogLost { .. } | MetaError::Corrupt { .. })) => {
-            tracing::error!(%error, "discarding the Raft log; this node will ask the cluster for a new one");
-            Wal::discard(&config.dir, identity)?
+    let pulse = Arc::new(config.watchdog.watch("metadata", OnHang::Exit));
+    // Reading a bad sector or a large state takes long, and is no hang.
+    pulse.rest();
+    let (writing_since, writing_receiver) = watch::channel(None);
+    let opened = Wal::open(&config.dir, config.identity(), || bootstrap(&config))
+        .and_then(|log| open_driver(&config, log, &pulse, &writing_since, &gate));
+    let driver = match opened {
+        Err(error) if is_unusable(&error) => {
+            let error = describe(&error);
+            tracing::error!(
+                error,
+                "discarding the Raft log; this node will ask the cluster for a new one"
+            );
+            let log = Wal::discard(&config.dir, config.identity())?;
+            open_driver(&config, log, &pulse, &writing_since, &gate)?
         }
         opened => opened?,
     };
-    let (store, found) = Applied::open(&config.dir, identity, config.watchdog.clone(), gate);
-    let pulse = Arc::new(config.watchdog.watch("metadata", OnHang::Exit));
-    let (writing_since, writing_receiver) = watch::channel(None);
-    let log = SlowLog { wal, writing_since, pulse: Arc::clone(&pulse) };
-    let instance = EngineInstance(uuid::Uuid::new_v4());
-    let driver =
-        Driver::open(DriverConfig::new(config.node, instance), contents, found, log, store)
-            .map_err(|error| driver_error(error, &config))?;
+    let scrub = driver.log_store().wal.scrub();
 
     let (member, handle) =
         Member::new(driver, writing_receiver).map_err(|error| driver_error(error, &config))?;
@@ -144,11 +159,11 @@ pub(super) fn start_with(
     std::thread::Builder::new()
         .name("metadata".into())
         .spawn(move || {
-            // raft-rs panics when its invariants are violated, and that must end the process too.
-            let reason = match catch_unwind(AssertUnwindSafe(|| thread.run())) {
+            // A panic that the driver could not contain must end the process too.
+            let reason = match catch_panic(|| thread.run()) {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => describe(&error),
-                Err(_) => "the metadata thread panicked".to_owned(),
+                Err(panic) => panic.to_string(),
             };
             thread.pulse.rest();
             tracing::error!(%node, reason, "metadata has failed");
@@ -159,13 +174,41 @@ pub(super) fn start_with(
             path: config.dir.clone(),
             source,
         })?;
-    Ok(handle)
+    Ok(Started { handle, scrub })
+}
+
+/// Starts the driver on a log that has just been opened.
+fn open_driver(
+    config: &MetaConfig,
+    (wal, contents): (Wal, LogContents),
+    pulse: &Arc<Pulse>,
+    writing_since: &watch::Sender<Option<Instant>>,
+    gate: &Gate,
+) -> Result<Driver<SlowLog, Applied>, MetaError> {
+    let (store, found) =
+        Applied::open(&config.dir, config.identity(), config.watchdog.clone(), Gate::clone(gate));
+    let wal = SharedWal::new(wal);
+    let log = SlowLog { wal, writing_since: writing_since.clone(), pulse: Arc::clone(pulse) };
+    let settings = DriverConfig::new(config.node, EngineInstance(uuid::Uuid::new_v4()));
+    let opened = catch_panic(|| Driver::open(settings, contents, found, log, store));
+    opened.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| driver_error(error, config))
+}
+
+/// Whether the log itself is at fault, so that the next start would fail in the same way.
+const fn is_unusable(error: &MetaError) -> bool {
+    use DriverError::{BrokenLog, Panicked, Unreadable};
+    matches!(
+        error,
+        MetaError::LogLost { .. }
+            | MetaError::Corrupt { .. }
+            | MetaError::Driver { source: BrokenLog(_) | Unreadable { .. } | Panicked(_), .. }
+    )
 }
 
 /// The error with its causes.
-fn describe(error: &DriverError) -> String {
+fn describe(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut cause = std::error::Error::source(error);
+    let mut cause = error.source();
     while let Some(error) = cause {
         text = format!("{text}: {error}");
         cause = error.source();

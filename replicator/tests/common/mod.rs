@@ -4,7 +4,8 @@ pub mod data_nodes;
 pub mod nbd;
 
 use client::Client;
-use client::api::CreateVolumeRequest;
+use client::api::{AddNodeRequest, CreateVolumeRequest, RecoverClusterRequest};
+use credentials::Credentials;
 use kit::daemon::Daemon;
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,6 +22,8 @@ pub const HANG_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Cluster {
     pub nodes: Vec<Daemon>,
     pub id: ClusterId,
+    /// Set in a cluster with TLS.
+    pub administrator: Option<Credentials>,
     directory: TempDir,
 }
 
@@ -52,7 +55,12 @@ impl Cluster {
     pub fn create(voters: usize) -> Self {
         // Not /tmp: the pool needs direct I/O, which a tmpfs may not have.
         let directory = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let mut cluster = Self { nodes: Vec::new(), id: ClusterId(Uuid::new_v4()), directory };
+        let mut cluster = Self {
+            nodes: Vec::new(),
+            id: ClusterId(Uuid::new_v4()),
+            administrator: None,
+            directory,
+        };
         for _ in 0..voters {
             cluster.add();
         }
@@ -96,6 +104,14 @@ impl Cluster {
         self.node(node)
     }
 
+    /// Has node 1 make a node from [`Self::add`] a member.
+    pub async fn admit(&self, node: usize) {
+        let control_address = self.nodes[node - 1].control_address.clone();
+        let name = format!("node-{node}");
+        let request = AddNodeRequest { node: node as u64, name, control_address };
+        self.client(1).add_node(request).await.unwrap();
+    }
+
     /// Gives all nodes new addresses, and lists them as initial voters in all configurations.
     pub fn readdress(&mut self) {
         let mut peers = BTreeMap::new();
@@ -113,7 +129,10 @@ impl Cluster {
     }
 
     pub fn client(&self, node: usize) -> Client {
-        Client::new([self.nodes[node - 1].endpoint()]).unwrap().with_deadline(HANG_TIMEOUT)
+        Client::new([self.nodes[node - 1].endpoint()])
+            .unwrap()
+            .with_credentials(self.administrator.clone())
+            .with_deadline(HANG_TIMEOUT)
     }
 
     pub async fn ready(&self, node: usize) {
@@ -123,6 +142,17 @@ impl Cluster {
         })
         .await;
     }
+}
+
+/// Runs `holdfast cluster recover` until it succeeds.
+pub async fn recover(client: &Client) {
+    until("the cluster is recovered", async || {
+        let preview = RecoverClusterRequest { user: "test".into(), ..Default::default() };
+        let plan = client.recover_cluster(preview.clone()).await.ok()?;
+        let request = RecoverClusterRequest { confirmed: Some(plan), ..preview };
+        client.recover_cluster(request).await.ok()
+    })
+    .await;
 }
 
 /// Polls `ask` until it returns a value. `what` names the awaited state in the failure message.

@@ -12,6 +12,7 @@ mod error_code;
 mod id;
 mod isr_mark;
 mod lost;
+mod panic;
 pub mod plant;
 mod process;
 mod quantity;
@@ -30,6 +31,7 @@ pub use id::{
 };
 pub use isr_mark::IsrMark;
 pub use lost::LostBlocks;
+pub use panic::{Panic, catch_panic};
 pub use process::{InSync, Process};
 pub use quantity::{ParseSizeError, format_size, parse_size};
 pub use time::Instant;

@@ -3,7 +3,8 @@
 //!
 //! The log must open, and must hold exactly what was acknowledged, optionally followed by the one
 //! batch or rewrite that was in flight. No acknowledged term, vote, commit index or entry may be
-//! lost or go back, and a second recovery must find the same as the first.
+//! lost or go back, and a second recovery must find the same as the first. That also holds if one of
+//! the log's two files is destroyed.
 //!
 //! Not covered are filesystems that expose stale blocks where a write did not reach the disk.
 
@@ -140,6 +141,18 @@ impl Cuts {
         Ok((directory, found))
     }
 
+    /// Sometimes destroys one of the log's two files, as a sector does that the power cut has torn.
+    fn maybe_damaged(&mut self, files: &Files) -> Files {
+        let mut files = files.clone();
+        let name = ["raft.wal", "raft.wal.new"][self.rng.index(2)];
+        if self.rng.one_in(3)
+            && let Some(bytes) = files.get_mut(name)
+        {
+            bytes.fill(0x55);
+        }
+        files
+    }
+
     /// Cuts power at each of `moments`, and checks that recovery yields one of `fine`. May return
     /// one of the images.
     fn at(&mut self, moments: &[Moment], fine: &[&LogContents], depth: u32) -> Option<Files> {
@@ -149,7 +162,7 @@ impl Cuts {
             for files in moment.images(&mut self.rng, self.plan.samples) {
                 self.tally.images += 1;
                 self.tally.recoveries += u64::from(depth > 0);
-                match Self::found(&files, fine) {
+                match Self::found(&self.maybe_damaged(&files), fine) {
                     Err(what) => {
                         let seed = self.seed;
                         let prefix = self.tally.prefixes;

@@ -92,6 +92,11 @@ impl Daemon {
         Ok(copy)
     }
 
+    #[must_use]
+    pub fn data_dir(&self) -> PathBuf {
+        self.home.join("data")
+    }
+
     /// The Unix socket of the control API.
     #[must_use]
     pub fn socket(&self) -> PathBuf {
@@ -112,7 +117,7 @@ impl Daemon {
             format!("--control-address={}", self.control_address),
             format!("--data-address={}", self.data_address),
             format!("--control-socket={}", self.socket().display()),
-            format!("--data-dir={}", self.home.join("data").display()),
+            format!("--data-dir={}", self.data_dir().display()),
             format!("--pool={}", self.pool.display()),
         ];
         for (node, address) in &self.peers {

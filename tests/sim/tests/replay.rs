@@ -40,7 +40,10 @@ fn replay(snapshot: &LogSnapshot, entries: &[LogEntry]) -> Vec<u64> {
     let last = entries.last().unwrap();
     let hard_state = HardState { term: last.term, commit: last.index, ..HardState::default() };
     let log = LogContents { hard_state, snapshot: snapshot.clone(), entries: entries.to_vec() };
-    let config = DriverConfig::new(NodeId(1), EngineInstance::default());
+    let config = DriverConfig {
+        contain_bugs: false,
+        ..DriverConfig::new(NodeId(1), EngineInstance::default())
+    };
     let mut driver = Driver::open(config, log, None, Discard, Digests(Vec::new())).unwrap();
     if let Err(error) = driver.flush(&mut Vec::new()) {
         println!("{error:?}");

@@ -25,7 +25,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/control/src/heartbeat", "access attach clock node pools reports"),
     ("replicator/control/src/recovery", "access clock heartbeat leader node pools reports status"),
     ("replicator/data/src/net", "command context grants owner"),
-    ("replicator/data/src/volumes", "command context link meter net write_back_log"),
+    ("replicator/data/src/volumes", "command context link meter net planted write_back_log"),
     ("replicator/engine/src/core", "api"),
     ("replicator/engine/src/foreground", "api core"),
     ("replicator/engine/src/jobs", "api core"),
@@ -44,7 +44,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ),
     (
         "replicator/metadata/src/driver",
-        "codec command event generation outcome state storage version",
+        "apply codec command event generation outcome state storage version",
     ),
     ("replicator/src/device", "config"),
     ("replicator/src/net", "config"),

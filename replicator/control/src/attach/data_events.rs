@@ -6,19 +6,19 @@ use super::{damage, isr, pause};
 use crate::access::grants;
 use crate::convert;
 use client::api::{EventKind, Notice};
-use data::DataEvent;
+use data::{DataEvent, Victim};
 use metadata::{ClusterVersion, Command};
 use policy::attachment::failure;
 use std::sync::Arc;
 use tokio::sync::mpsc::UnboundedReceiver;
-use types::ErrorCode;
+use types::{ErrorCode, Panic};
 
-/// Handles reports until the data thread ends. The loop never waits, so that a slow change of one
-/// volume cannot delay another.
+/// Handles reports until a data thread ends, and returns why it did. The loop never waits, so that a
+/// slow change of one volume cannot delay another.
 pub(crate) async fn follow_data_events(
     attacher: Arc<Attacher>,
     mut events: UnboundedReceiver<DataEvent>,
-) {
+) -> String {
     while let Some(event) = events.recv().await {
         let attacher = Arc::clone(&attacher);
         let node = Arc::clone(&attacher.node);
@@ -100,7 +100,8 @@ pub(crate) async fn follow_data_events(
                 node.events.local(EventKind::ConnectionRefused, None, None, &message);
             }
             DataEvent::PoolClosed { pool, errno } => attacher.pools.pool_closed(pool, errno),
-            DataEvent::Panicked => return,
+            DataEvent::PanicContained { victim, panic } => record_panic(&attacher, victim, &panic),
+            DataEvent::Panicked(panic) => return panic.to_string(),
             DataEvent::Paused { volume, epoch } => {
                 runtime::spawn(pause::follow(attacher, volume, epoch));
             }
@@ -145,4 +146,23 @@ pub(crate) async fn follow_data_events(
             }
         }
     }
+    "it gave no reason".to_owned()
+}
+
+fn record_panic(attacher: &Attacher, victim: Victim, panic: &Panic) {
+    let node = &attacher.node;
+    let (volume, what) = match victim {
+        Victim::Pool(pool) => {
+            attacher.pools.pool_panicked(pool, panic);
+            let path = attacher.pools.path_of(pool).unwrap_or_default();
+            (None, format!("the pool {path} was closed"))
+        }
+        Victim::Volume(volume) => {
+            let state = node.meta.state();
+            let name = state.volumes.get(&volume).map(|record| record.name.clone());
+            (Some(volume), format!("volume {} failed", name.unwrap_or(volume.to_string())))
+        }
+        Victim::Connection => (None, "a connection on the data port was closed".to_owned()),
+    };
+    node.events.local(EventKind::PanicContained, volume, None, &format!("{what}: {panic}"));
 }

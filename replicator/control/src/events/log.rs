@@ -75,6 +75,15 @@ impl Events {
             .any(|event| Duration::from_millis(event.unix_ms) >= since && event.message == message)
     }
 
+    /// The message of the last event of `kind`, unless it is older than `age`.
+    #[must_use]
+    pub fn last_within(&self, kind: EventKind, age: Duration) -> Option<String> {
+        let since = crate::clock::unix_time().saturating_sub(age);
+        let log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = log.events.iter().rfind(|event| event.kind() == kind)?;
+        (Duration::from_millis(last.unix_ms) >= since).then(|| last.message.clone())
+    }
+
     /// Like [`Self::local`], with an explicit time.
     pub fn local_at(
         &self,

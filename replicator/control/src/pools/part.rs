@@ -84,6 +84,13 @@ impl Pools {
         }
     }
 
+    /// As [`Self::pool_closed`], after a panic of the pool's store.
+    pub(crate) fn pool_panicked(&self, pool: PoolId, panic: &types::Panic) {
+        if let Some(disk) = self.disks.of(pool) {
+            disk.panicked(panic);
+        }
+    }
+
     /// The last measurement of the filesystem below the Raft log.
     pub(crate) fn log_filesystem(&self) -> Option<Filesystem> {
         self.log_filesystem.borrow().clone()

@@ -23,5 +23,6 @@ use std::sync::Arc;
 /// Spawns the background tasks of this part.
 pub(crate) fn start(recovery: &Arc<Recovery>, tasks: &mut JoinSet<()>) {
     tasks.spawn(probe::watch_generation(Arc::clone(recovery)));
+    tasks.spawn(rejoin::report_halts(Arc::clone(recovery)));
     tasks.spawn(rejoin::rejoin_when_suspended(Arc::clone(recovery)));
 }

@@ -4,7 +4,7 @@ use super::force::known_addresses;
 use super::part::Recovery;
 use super::probe::lineage;
 use crate::pools::catalog;
-use client::api::RejoinRequest;
+use client::api::{EventKind, RejoinRequest};
 use core::time::Duration;
 use metadata::{Catalog, State, Suspension, Versions};
 use runtime::sleep;
@@ -24,6 +24,19 @@ pub(crate) async fn check_log_against_pool(recovery: &Recovery) {
     let applied =
         catalog::newest(&recovery.pools).await.map_or(FIRST_ENTRY, |catalog| catalog.applied);
     recovery.node.meta.expect_index(applied).await;
+}
+
+/// Logs an event whenever this node halts.
+pub(super) async fn report_halts(recovery: Arc<Recovery>) {
+    let node = &recovery.node;
+    let mut status = node.meta.watch_status();
+    loop {
+        let halted = status.wait_for(|raft| raft.halted.is_some()).await;
+        let Ok(Some(cause)) = halted.map(|raft| raft.halted.clone()) else { return };
+        let message = format!("this node has left Raft, and keeps serving its devices: {cause}");
+        node.events.local(EventKind::RaftHalted, None, None, &message);
+        let _ = status.wait_for(|raft| raft.halted.is_none()).await;
+    }
 }
 
 /// Whenever this node is suspended, tries to rejoin until it succeeds.

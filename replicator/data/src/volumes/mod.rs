@@ -4,6 +4,7 @@
 //! A block request passes through the meter, the throttle and encryption on its way to the engine.
 
 mod crypt;
+mod panicked;
 mod share;
 mod throttle;
 
@@ -19,7 +20,7 @@ use engine::{Barrier, CompareResult, Engine, Input, IsrChange, LinkId, Output, S
 use frontend::BlockDevice;
 use metadata::Limits;
 use share::{Share, Shared};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 use throttle::Throttle;
@@ -121,7 +122,10 @@ impl Volumes {
             epoch: spec.epoch,
             size: spec.size,
             crypt: key.map(Crypt::new),
-            engine: Engine::new(spec).scrubbing(self.scrub_interval),
+            engine: Engine::new(spec.clone()).scrubbing(self.scrub_interval),
+            spec,
+            unanswered: HashSet::default(),
+            panic: None,
             links: BTreeMap::new(),
             write_back_log: None,
             next_tick: None,
@@ -288,9 +292,8 @@ impl Volumes {
         cx.queue(Work::Engine(id, input(self.last_ticket)));
     }
 
-    pub(crate) fn statistics(&self, now: Instant) -> Vec<(VolumeId, engine::Status, IoStatistics)> {
-        let row = |volume: &Volume| (volume.id, volume.status(), volume.meter.read(now));
-        self.attached.values().map(row).collect()
+    pub(crate) fn ids(&self) -> Vec<VolumeId> {
+        self.attached.keys().copied().collect()
     }
 
     /// Gives an engine one input. The caller passes each output to [`Volume::perform`].
@@ -307,6 +310,11 @@ impl Volumes {
             }
             return;
         };
+        if let Input::Io { id, .. } | Input::Lost { id, .. } = &input {
+            volume.unanswered.insert(*id);
+        }
+        #[cfg(test)]
+        crate::planted::in_engine(&input);
         if let (Some(crypt), Input::Io { id, op }) = (&mut volume.crypt, &mut input) {
             crypt.submit(*id, op);
         }
@@ -375,6 +383,11 @@ pub(crate) struct Volume {
     /// In bytes.
     size: u64,
     engine: Engine,
+    spec: EngineSpec,
+    /// The block requests that the engine has been given and has not completed.
+    unanswered: HashSet<IoId, foldhash::fast::FixedState>,
+    /// Why the engine was replaced with a failed one.
+    panic: Option<String>,
     crypt: Option<Crypt>,
     links: BTreeMap<LinkId, Link>,
     write_back_log: Option<WriteBackLog>,
@@ -387,7 +400,12 @@ pub(crate) struct Volume {
 
 impl Volume {
     pub(crate) fn status(&self) -> engine::Status {
-        self.engine.status()
+        let status = self.engine.status();
+        engine::Status { failed: self.panic.clone().or(status.failed), ..status }
+    }
+
+    pub(crate) fn statistics(&self, now: Instant) -> (VolumeId, engine::Status, IoStatistics) {
+        (self.id, self.status(), self.meter.read(now))
     }
 
     /// Passes the throttled requests that are due to the engine.
@@ -417,6 +435,7 @@ impl Volume {
                 if let Some(crypt) = &mut self.crypt {
                     crypt.complete(id, &mut result);
                 }
+                self.unanswered.remove(&id);
                 if id.0 & CONTROL_IO != 0 {
                     respond(self.pending.ios.remove(&(id.0 ^ CONTROL_IO)), Ok(result));
                     return None;

@@ -116,6 +116,19 @@ pub struct RaftStatus {
     pub membership: Membership,
     /// Set while this node takes no part in Raft.
     pub suspended: Option<Suspension>,
+    /// What this node could not apply, if that has taken it out of Raft.
+    pub halted: Option<String>,
+}
+
+impl RaftStatus {
+    /// Why this node takes no part in Raft, as a clause.
+    #[must_use]
+    pub fn why_suspended(&self) -> Option<String> {
+        match (self.suspended?, &self.halted) {
+            (reason @ Suspension::Halted, Some(cause)) => Some(format!("{reason}: {cause}")),
+            (reason, _) => Some(reason.to_string()),
+        }
+    }
 }
 
 /// An input to [`super::Driver::step`]. The caller chooses each `ticket`, and gets it back in

@@ -25,6 +25,17 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// After a [`DriverError`], the caller must stop using the driver and must discard the outputs
     /// of this call.
     pub fn flush(&mut self, out: &mut Vec<Output>) -> Result<(), DriverError> {
+        if self.halted.is_none() {
+            self.or_halt(|driver| driver.advance(out))?;
+        }
+        if self.halted.is_some() {
+            self.drop_superseded(out);
+            self.start_reads(out);
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self, out: &mut Vec<Output>) -> Result<(), DriverError> {
         self.submit_batch(out);
         self.drop_superseded(out);
         self.start_reads(out);
@@ -132,35 +143,31 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         for entry in entries {
             let index = entry.index;
             let term = entry.term;
-            let pending = self.number(&entry.context).and_then(|n| self.pending.remove(&n));
             let unreadable = |source| DriverError::Unreadable { index, source };
             match entry.get_entry_type() {
                 EntryType::EntryNormal if entry.data.is_empty() => {
                     Arc::make_mut(&mut self.state).apply_empty(index, term, None);
                     self.applied_store.write(&self.state, &BTreeSet::new());
                     // Raft turns a second concurrent membership change into an empty entry.
-                    if let Some(pending) = pending {
+                    if let Some(pending) = self.take_pending(&entry) {
                         let result = Err(ChangeError::InProgress);
                         out.push(Output::Changed { ticket: pending.ticket, result });
                     }
                 }
                 EntryType::EntryNormal => {
-                    let (unix_ms, command) =
-                        Command::from_entry(&entry.data).map_err(unreadable)?;
-                    let state = Arc::make_mut(&mut self.state);
-                    let keys = state.keys.len();
-                    let applied = state.apply(index, term, unix_ms, &command);
+                    let (state, command, applied) = self.state_after(index, term, &entry.data)?;
                     self.config.versions.check(state.version)?;
                     erase |= match &command {
                         Command::FinalizeUpgrade { .. } => applied.outcome.is_ok(),
                         Command::SetKey { key, .. } => {
                             key.generation > 1 || applied.outcome.is_err()
                         }
-                        _ => state.keys.len() < keys,
+                        _ => state.keys.len() < self.state.keys.len(),
                     };
+                    self.state = Arc::new(state);
                     self.applied_store.write(&self.state, &applied.changed);
                     out.extend(applied.events.into_iter().map(Output::Event));
-                    answer(pending, index, applied.outcome, out);
+                    answer(self.take_pending(&entry), index, applied.outcome, out);
                 }
                 EntryType::EntryConfChange => {
                     let change = message::decode_conf_change(&entry.data)
@@ -172,7 +179,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                     self.step_down_without(&membership);
                     Arc::make_mut(&mut self.state).apply_empty(index, term, Some(membership));
                     self.applied_store.write(&self.state, &BTreeSet::new());
-                    if let Some(pending) = pending {
+                    if let Some(pending) = self.take_pending(&entry) {
                         out.push(Output::Changed { ticket: pending.ticket, result: Ok(index) });
                     }
                 }
@@ -183,6 +190,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             }
         }
         Ok(erase)
+    }
+
+    /// The proposal that `entry` answers. Until its entry is applied it stays pending, so that a halt
+    /// answers it.
+    fn take_pending(&mut self, entry: &Entry) -> Option<Pending> {
+        self.pending.remove(&self.number(&entry.context)?)
     }
 
     /// Steps down if this node is no longer a voter. A new leader can commit its own removal if an

@@ -6,6 +6,7 @@
 
 mod api;
 mod flush;
+mod halt;
 mod logger;
 mod membership;
 mod memory;
@@ -19,7 +20,7 @@ pub use message::sender_of;
 use crate::codec::{self, CodecError};
 use crate::outcome::Refused;
 use crate::state::State;
-use crate::storage::{AppliedStore, HardState, LogStore, StoreError};
+use crate::storage::{AppliedStore, HardState, LogStore, StoreError, Suspension};
 use crate::version::{UnsupportedVersion, Versions};
 use core::mem;
 use memory::MemoryLog;
@@ -29,7 +30,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use thiserror::Error;
 use types::plant::{Bug, planted};
-use types::{EngineInstance, NodeId};
+use types::{EngineInstance, NodeId, Panic};
 
 /// The minimum number of ticks without a leader before a node starts an election. The actual
 /// timeout is 10 to 19 ticks.
@@ -66,6 +67,8 @@ pub struct DriverConfig {
     pub election_ticks: Option<usize>,
     /// The member stops rather than use a state of any other version.
     pub versions: Versions,
+    /// Whether a panic or an unreadable entry only halts the member. Simulations let them through.
+    pub contain_bugs: bool,
 }
 
 impl DriverConfig {
@@ -80,11 +83,13 @@ impl DriverConfig {
             keep_entries: 512,
             election_ticks: None,
             versions: Versions::SUPPORTED,
+            contain_bugs: true,
         }
     }
 }
 
-/// Why a member cannot start or continue. All of these are fatal.
+/// Why a member cannot start or continue. A running member returns only `Log` and `Version`, which
+/// are fatal, and halts after the others ([`RaftStatus::halted`]).
 #[derive(Debug, Error)]
 pub enum DriverError {
     #[error("the Raft log is inconsistent: {0}")]
@@ -97,6 +102,15 @@ pub enum DriverError {
         #[source]
         source: CodecError,
     },
+    #[error("entry {index} cannot be applied")]
+    Unappliable {
+        index: u64,
+        #[source]
+        source: Panic,
+    },
+    /// raft-rs panics when its invariants are violated.
+    #[error(transparent)]
+    Panicked(#[from] Panic),
     #[error(transparent)]
     Version(#[from] UnsupportedVersion),
     /// raft-rs rejected its configuration or an input.
@@ -125,6 +139,8 @@ pub struct Driver<L, A> {
     durable: HardState,
     /// The last index of the log that this run started with, or got with an [`Input::Reset`].
     opened_at: u64,
+    /// Why this member has halted, until an [`Input::Reset`].
+    halted: Option<String>,
     /// Proposals by their number.
     pending: BTreeMap<u64, Pending>,
     last_number: u64,
@@ -145,10 +161,15 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
     /// # Errors
     /// After a [`DriverError`], the caller must stop using the driver.
     pub fn step(&mut self, input: Input, out: &mut Vec<Output>) -> Result<(), DriverError> {
+        self.or_halt(|driver| driver.handle(input, out))
+    }
+
+    fn handle(&mut self, input: Input, out: &mut Vec<Output>) -> Result<(), DriverError> {
         if !matches!(input, Input::Propose { .. } | Input::Message(_) | Input::ReadIndex { .. }) {
             self.submit_batch(out);
         }
         match input {
+            Input::Tick | Input::Campaign | Input::Message(_) if self.halted.is_some() => {}
             Input::Tick | Input::Campaign if self.suspension().is_some() => {}
             Input::Tick => {
                 self.raw.tick();
@@ -170,8 +191,9 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
                 });
             }
             Input::Propose { ticket, command } => {
-                if let Err(error) = self.propose(ticket, &command) {
-                    out.push(Output::Proposed { ticket, result: Err(error) });
+                if let Some(result) = self.propose(ticket, &command).transpose() {
+                    let result = result.map(|refused| (self.state.applied, Err(refused)));
+                    out.push(Output::Proposed { ticket, result });
                 }
             }
             Input::ReadIndex { ticket } => {
@@ -239,11 +261,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             applied: self.state.applied,
             role,
             membership: self.state.membership.clone(),
-            suspended: self.suspension(),
+            suspended: self.suspension().or(self.halted.as_ref().map(|_| Suspension::Halted)),
+            halted: self.halted.clone(),
         }
     }
 
-    /// The log store, for tests.
+    /// The log store.
     pub fn log_store(&self) -> &L {
         &self.log
     }
@@ -300,6 +323,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         self.durable = durable;
         if durable.suspended.is_none() {
             self.opened_at = self.raw.raft.raft_log.last_index();
+            self.halted = None;
         }
     }
 
@@ -322,7 +346,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         self.last_number
     }
 
-    fn propose(&mut self, ticket: u64, command: &crate::Command) -> Result<(), ProposeError> {
+    /// Adds `command` to the batch, or returns why it is refused without an entry.
+    fn propose(
+        &mut self,
+        ticket: u64,
+        command: &crate::Command,
+    ) -> Result<Option<Refused>, ProposeError> {
         if !self.leads() {
             return Err(self.not_leader());
         }
@@ -334,12 +363,15 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         let Ok(data) = codec::encode(&(self.unix_ms, command)) else {
             return Err(ProposeError::Busy);
         };
+        if let Err(refused) = self.dry_run(&data) {
+            return Ok(Some(refused));
+        }
         let number = self.next_number();
         let context = self.context(number);
         let term = self.raw.raft.term;
         self.batch.push(Entry { term, data, context, ..Entry::default() });
         self.pending.insert(number, Pending { ticket, term, change: false });
-        Ok(())
+        Ok(None)
     }
 
     /// Appends the collected proposals to the log, unless the leadership that accepted them has ended.

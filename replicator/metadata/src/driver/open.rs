@@ -116,6 +116,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             applied_store,
             state: Arc::new(state),
             durable,
+            halted: None,
             pending: BTreeMap::new(),
             last_number: 0,
             batch: Vec::new(),

@@ -148,7 +148,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         let term = self.raw.raft.term;
         let ours = generation::of(term);
         let theirs = generation::of(state.applied_term);
-        if theirs < ours || (theirs == ours && self.suspension().is_none()) {
+        if theirs < ours || (theirs == ours && self.status().suspended.is_none()) {
             return Ok(());
         }
         self.config.versions.check(state.version)?;

@@ -13,12 +13,14 @@ use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Read};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
+use std::thread;
 
 const LOCK: &str = "lock";
 
 /// A file that is open for writing.
-pub trait LogFile: fmt::Debug + Send {
+pub trait LogFile: fmt::Debug + Send + Sized {
     /// Appends all of `bytes`.
     ///
     /// # Errors
@@ -34,6 +36,13 @@ pub trait LogFile: fmt::Debug + Send {
     /// # Errors
     /// As for `fsync(2)`.
     fn sync_all(&mut self) -> io::Result<()>;
+    /// Calls `sync` on both files, in any order or at the same time.
+    ///
+    /// # Errors
+    /// An error of either call.
+    fn sync_both(files: &mut [Self; 2], sync: fn(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        files.iter_mut().try_for_each(sync)
+    }
 }
 
 /// A directory that belongs to this process alone.
@@ -79,7 +88,7 @@ impl RealDirectory {
     ///
     /// # Errors
     /// Another process has locked it, or it cannot be created or opened.
-    pub(super) fn lock(dir: &Path) -> Result<Self, MetaError> {
+    pub fn lock(dir: &Path) -> Result<Self, MetaError> {
         fs::create_dir_all(dir).map_err(io_error("create", dir))?;
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = File::open(parent).and_then(|parent| parent.sync_all());
@@ -146,8 +155,8 @@ impl Directory for RealDirectory {
 
     fn sync(&self) -> io::Result<()> {
         File::open(&self.path)?.sync_all()?;
-        // At a restart, the rename has freed the previous process's log.
-        Reserve::of(&self.path).reclaim(Reserve::SPARE);
+        // At a restart, the renames have freed the previous process's log and its mirror.
+        Reserve::of(&self.path).reclaim(2 * Reserve::SPARE);
         Ok(())
     }
 }
@@ -197,5 +206,18 @@ impl LogFile for RealFile {
 
     fn sync_all(&mut self) -> io::Result<()> {
         self.file.sync_all()
+    }
+
+    /// Concurrent syncs can share a commit of the filesystem's journal and a flush of the disk.
+    fn sync_both(files: &mut [Self; 2], sync: fn(&mut Self) -> io::Result<()>) -> io::Result<()> {
+        let [first, second] = files;
+        let concurrent = thread::scope(|scope| {
+            let helper = thread::Builder::new().name("log mirror".into());
+            let helper = helper.spawn_scoped(scope, || sync(first)).ok()?;
+            let own = sync(second);
+            Some(own.and(helper.join().unwrap_or_else(|panic| resume_unwind(panic))))
+        });
+        // The process may be at its limit of threads.
+        concurrent.unwrap_or_else(|| files.iter_mut().try_for_each(sync))
     }
 }

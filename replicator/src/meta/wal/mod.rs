@@ -1,19 +1,25 @@
-//! The durable Raft log: one append-only file of checksummed frames.
+//! The durable Raft log: an append-only file of checksummed frames, and its mirror.
 //!
-//! A batch is one frame and one fdatasync. Truncation and snapshots write a complete new file, sync
-//! it and rename it over the old one, so the log is always one complete file. A torn last frame was
-//! never acknowledged and is discarded; any other damage is an error.
+//! A batch is one frame, and one fdatasync of both files at once. Truncation and snapshots write
+//! complete new files, sync them and rename them over the old ones, so each file is always a complete
+//! log. A torn last frame was never acknowledged and is discarded. A file with any other damage is
+//! replaced from the other one.
 //!
 //! The log accesses its files only through [`Directory`], so that a test can cut the power at any
 //! point.
 
+mod copies;
 mod directory;
+mod error;
 mod frame;
 
 pub use directory::{Directory, LogFile, RealDirectory};
+pub use error::WalError;
 
-use super::error::{MetaError, describe_io, io_error};
+use super::error::{MetaError, io_error};
+use copies::{Copies, LOG, MIRROR, failed};
 use frame::Kind;
+use hostio::media::is_damage;
 use metadata::{
     CodecError, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
 };
@@ -21,11 +27,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
-use thiserror::Error;
 use types::{ClusterId, NodeId};
 
-const LOG: &str = "raft.wal";
-const LOG_NEW: &str = "raft.wal.new";
 const IDENTITY: &str = "identity";
 const IDENTITY_NEW: &str = "identity.new";
 /// The directory of the sled cache. It is named here because its presence alone shows that the data
@@ -48,59 +51,56 @@ struct Start {
     entries: Vec<LogEntry>,
 }
 
-/// Failure of a running log; always fatal.
-#[derive(Debug, Error)]
-pub enum WalError {
-    /// A file operation failed, errno kept.
-    #[error("{}", describe_io(action, path, source))]
-    Io {
-        /// The operation, as a verb.
-        action: &'static str,
-        path: PathBuf,
-        source: io::Error,
-    },
-    /// The log accepts no writes after a failed one (R13).
-    #[error("an earlier write of the log failed")]
-    Failed,
-    /// A record is too long.
-    #[error("a record cannot be encoded: {0}")]
-    Encode(String),
-}
-
 /// The log of one node, held exclusively while it exists.
 #[derive(Debug)]
 pub struct Wal<D: Directory = RealDirectory> {
     dir: D,
     identity: Identity,
-    file: D::File,
-    /// Number of frames in the file.
+    copies: Copies<D::File>,
+    /// Number of frames in each file.
     frames: u64,
-    /// Set after a failed write. The file's contents are then unknown, so nothing more is written
+    /// How often the files have been replaced.
+    rewrites: u64,
+    /// The damaged files that were replaced, until they are reported.
+    repaired: Vec<PathBuf>,
+    /// Set after a failed write. The files' contents are then unknown, so nothing more is written
     /// (R13).
     failed: bool,
 }
 
-fn read_file(dir: &impl Directory, name: &str) -> Result<Option<Vec<u8>>, MetaError> {
-    dir.read(name).map_err(io_error("read", &dir.path().join(name)))
+/// What a file must begin with, unless the log has been rewritten since.
+#[derive(Debug)]
+pub(super) struct ExpectedFile {
+    pub(super) path: PathBuf,
+    pub(super) bytes: Vec<u8>,
+    rewrites: u64,
 }
 
-/// Writes a file atomically, even across a power cut.
-fn write_whole<D: Directory>(
-    dir: &D,
-    new: &str,
-    name: &str,
-    bytes: &[u8],
-) -> Result<D::File, WalError> {
-    let step = |action, name: &str| {
-        let path = dir.path().join(name);
-        move |source| WalError::Io { action, path, source }
-    };
-    let mut file = dir.create(new).map_err(step("create", new))?;
-    file.write_all(bytes).map_err(step("write", new))?;
-    file.sync_all().map_err(step("sync", new))?;
-    dir.rename(new, name).map_err(step("rename to", name))?;
-    dir.sync().map_err(step("sync", ""))?;
-    Ok(file)
+/// One intact file of the log.
+struct Found {
+    contents: LogContents,
+    /// Its frames, without a torn end.
+    bytes: Vec<u8>,
+    is_torn: bool,
+}
+
+impl Found {
+    /// Whether this file may have acknowledged frames that `other` lacks. Damage to a last frame can
+    /// look like a torn write, and a crash can leave only one of the files rewritten.
+    fn is_better_than(&self, other: &Self) -> bool {
+        self.bytes.starts_with(&other.bytes)
+            || (other.is_torn && !other.bytes.starts_with(&self.bytes))
+    }
+}
+
+fn read_file(dir: &impl Directory, name: &str) -> Result<Option<Vec<u8>>, MetaError> {
+    let path = dir.path().join(name);
+    match dir.read(name) {
+        Err(error) if is_damage(&error) => {
+            Err(MetaError::Corrupt { path, offset: 0, detail: format!("unreadable: {error}") })
+        }
+        result => result.map_err(io_error("read", &path)),
+    }
 }
 
 fn start_error(error: WalError, dir: &Path) -> MetaError {
@@ -160,6 +160,38 @@ impl Wal {
             .map_err(|error| start_error(error, path))?;
         Self::open_in(dir, identity, || Ok(LogContents::lost()))
     }
+
+    /// All files with their contents, for a scrub.
+    pub(super) fn expected_files(&self) -> Vec<ExpectedFile> {
+        let identity = encoded(Kind::Identity, 0, &self.identity).unwrap_or_default();
+        let image = &self.copies.image;
+        let files = [(LOG, image), (MIRROR, image), (IDENTITY, &identity)];
+        Vec::from(files.map(|(name, bytes)| ExpectedFile {
+            path: self.dir.path().join(name),
+            bytes: bytes.clone(),
+            rewrites: self.rewrites,
+        }))
+    }
+
+    /// Replaces a file that is not as expected. The log stays usable if the new files cannot be
+    /// written, because nothing has been renamed by then.
+    pub(super) fn repair(&mut self, file: ExpectedFile) -> Result<(), WalError> {
+        if file.path.ends_with(IDENTITY) {
+            Self::write_identity(&self.dir, self.identity)?;
+        } else if file.rewrites == self.rewrites && !self.failed {
+            let prepared = Copies::prepare(&self.dir, self.copies.image.clone())?;
+            self.attempt(|wal| wal.install(prepared))?;
+        } else {
+            return Ok(());
+        }
+        self.repaired.push(file.path);
+        Ok(())
+    }
+
+    /// The damaged files that were replaced since the last call.
+    pub(super) fn take_repaired(&mut self) -> Vec<PathBuf> {
+        core::mem::take(&mut self.repaired)
+    }
 }
 
 impl<D: Directory> Wal<D> {
@@ -173,9 +205,19 @@ impl<D: Directory> Wal<D> {
         identity: Identity,
         bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
     ) -> Result<(Self, LogContents), MetaError> {
-        let known = Self::read_identity(&dir, identity)?;
-        let contents = match read_file(&dir, LOG)? {
-            Some(bytes) => Self::found(dir.path(), identity, &bytes)?,
+        let mut repaired = Vec::new();
+        let identity_file = Self::read_identity(&dir, identity);
+        let is_intact = matches!(identity_file, Ok(true));
+        let known = match identity_file {
+            // The log names its owner, too.
+            Err(MetaError::Corrupt { path, .. }) => {
+                repaired.push(path);
+                true
+            }
+            other => other?,
+        };
+        let contents = match Self::read_log(&dir, identity, &mut repaired)? {
+            Some(contents) => contents,
             None if known || dir.exists(APPLIED) => {
                 let detail = format!("{LOG} is absent");
                 return Err(MetaError::LogLost { dir: dir.path().to_path_buf(), detail });
@@ -185,27 +227,61 @@ impl<D: Directory> Wal<D> {
         // Rewrite the log even if it exists. Data that an earlier process failed to sync may be
         // only in the page cache, and a second sync of that file would wrongly report it as durable
         // (R13).
-        let file =
+        let copies =
             Self::write_log(&dir, identity, &contents).map_err(|e| start_error(e, dir.path()))?;
-        if !known {
+        if !is_intact {
             Self::write_identity(&dir, identity).map_err(|e| start_error(e, dir.path()))?;
         }
-        Ok((Self { dir, identity, file, frames: 1, failed: false }, contents))
+        let wal = Self { dir, identity, copies, frames: 1, rewrites: 0, repaired, failed: false };
+        Ok((wal, contents))
     }
 
-    /// Parses an existing log file.
-    fn found(dir: &Path, ours: Identity, bytes: &[u8]) -> Result<LogContents, MetaError> {
-        let path = dir.join(LOG);
-        let found = scan(&path, bytes)?;
+    /// Reads the better of the two files, and adds the other to `damaged` if it is. They may differ
+    /// without damage, but only by a write that was never acknowledged.
+    fn read_log(
+        dir: &D,
+        identity: Identity,
+        damaged: &mut Vec<PathBuf>,
+    ) -> Result<Option<LogContents>, MetaError> {
+        let log = Self::read_copy(dir, LOG, identity);
+        let mirror = Self::read_copy(dir, MIRROR, identity);
+        let found = match (log, mirror) {
+            (Ok(Some(log)), Ok(Some(mirror))) if mirror.is_better_than(&log) => mirror,
+            (Ok(Some(log)), Ok(_)) => log,
+            (Ok(Some(log)), Err(error)) => {
+                tracing::warn!(%error, "replacing the mirror of the Raft log");
+                damaged.push(dir.path().join(MIRROR));
+                log
+            }
+            (Ok(None), Ok(Some(mirror))) => mirror,
+            (Ok(None), Ok(None) | Err(MetaError::Corrupt { .. })) => return Ok(None),
+            (Err(error @ MetaError::Corrupt { .. }), Ok(Some(mirror))) => {
+                tracing::warn!(%error, "replacing the Raft log from its mirror");
+                damaged.push(dir.path().join(LOG));
+                mirror
+            }
+            (Err(error), _) | (Ok(None), Err(error)) => return Err(error),
+        };
+        Ok(Some(found.contents))
+    }
+
+    /// Parses one file of the log; `None` if it does not exist.
+    fn read_copy(dir: &D, name: &str, ours: Identity) -> Result<Option<Found>, MetaError> {
+        let Some(mut bytes) = read_file(dir, name)? else { return Ok(None) };
+        let path = dir.path().join(name);
+        let found = scan(&path, &bytes)?;
         let (contents, identity) = Self::replay(&path, &found.frames)?;
-        Self::check_identity(dir, ours, identity)?;
-        if found.good < bytes.len() {
+        Self::check_identity(dir.path(), ours, identity)?;
+        let good = found.good;
+        let is_torn = good < bytes.len();
+        if is_torn {
             tracing::info!(
-                path = %path.display(), from = found.good, to = bytes.len(),
+                path = %path.display(), from = good, to = bytes.len(),
                 "the last write of the log was torn and is discarded; it was never acknowledged"
             );
         }
-        Ok(contents)
+        bytes.truncate(good);
+        Ok(Some(Found { contents, bytes, is_torn }))
     }
 
     fn check_identity(dir: &Path, ours: Identity, found: Identity) -> Result<(), MetaError> {
@@ -237,17 +313,24 @@ impl<D: Directory> Wal<D> {
 
     fn write_identity(dir: &D, identity: Identity) -> Result<(), WalError> {
         let bytes = encoded(Kind::Identity, 0, &identity)?;
-        write_whole(dir, IDENTITY_NEW, IDENTITY, &bytes).map(drop)
+        let mut file = copies::create(dir, IDENTITY_NEW, &bytes)?;
+        file.sync_all().map_err(failed(dir, "sync", IDENTITY_NEW))?;
+        dir.rename(IDENTITY_NEW, IDENTITY).map_err(failed(dir, "rename to", IDENTITY))?;
+        dir.sync().map_err(failed(dir, "sync", ""))
     }
 
-    fn write_log(dir: &D, identity: Identity, contents: &LogContents) -> Result<D::File, WalError> {
+    fn write_log(
+        dir: &D,
+        identity: Identity,
+        contents: &LogContents,
+    ) -> Result<Copies<D::File>, WalError> {
         let start = Start {
             identity,
             hard_state: contents.hard_state,
             snapshot: contents.snapshot.clone(),
             entries: contents.entries.clone(),
         };
-        write_whole(dir, LOG_NEW, LOG, &encoded(Kind::Start, 0, &start)?)
+        Copies::prepare(dir, encoded(Kind::Start, 0, &start)?)?.install(dir)
     }
 
     fn replay(
@@ -286,27 +369,32 @@ impl<D: Directory> Wal<D> {
 
     fn append(&mut self, batch: &LogBatch) -> Result<(), WalError> {
         let bytes = encoded(Kind::Batch, self.frames, batch)?;
-        let path = || self.dir.path().join(LOG);
-        self.file.write_all(&bytes).map_err(|source| WalError::Io {
-            action: "write",
-            path: path(),
-            source,
-        })?;
-        self.file.sync_data().map_err(|source| WalError::Io {
-            action: "sync",
-            path: path(),
-            source,
-        })?;
+        match self.copies.append(&self.dir, &bytes) {
+            // An append reads the file's last block if that is not cached. The failed files are
+            // abandoned, so no sync is retried (R13).
+            Err(WalError::Io { path, source, .. }) if is_damage(&source) => {
+                tracing::warn!(path = %path.display(), %source, "moving the Raft log to new files");
+                self.install(Copies::prepare(&self.dir, self.copies.image.clone())?)?;
+                self.repaired.push(path);
+            }
+            result => result?,
+        }
         self.frames += 1;
+        Ok(())
+    }
+
+    fn install(&mut self, prepared: Copies<D::File>) -> Result<(), WalError> {
+        self.copies = prepared.install(&self.dir)?;
+        self.rewrites += 1;
         Ok(())
     }
 
     fn attempt(
         &mut self,
         action: impl FnOnce(&mut Self) -> Result<(), WalError>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), WalError> {
         if self.failed {
-            return Err(WalError::Failed.into());
+            return Err(WalError::Failed);
         }
         self.failed = true;
         action(self)?;
@@ -317,15 +405,17 @@ impl<D: Directory> Wal<D> {
 
 impl<D: Directory> LogStore for Wal<D> {
     fn persist(&mut self, batch: &LogBatch) -> Result<(), StoreError> {
-        self.attempt(|wal| wal.append(batch))
+        Ok(self.attempt(|wal| wal.append(batch))?)
     }
 
     fn rewrite(&mut self, contents: &LogContents) -> Result<(), StoreError> {
         self.attempt(|wal| {
-            wal.file = Self::write_log(&wal.dir, wal.identity, contents)?;
+            wal.copies = Self::write_log(&wal.dir, wal.identity, contents)?;
+            wal.rewrites += 1;
             wal.frames = 1;
             Ok(())
-        })
+        })?;
+        Ok(())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::frame::{Damage, HEADER, encode, scan};
 use super::*;
+use crate::meta::scrub::SharedWal;
 use metadata::Membership;
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -76,7 +77,9 @@ fn a_tail_cut_at_any_byte_loses_only_the_last_batch() {
     drop(wal);
     let whole = fs::read(&path).unwrap();
     for cut in usize::try_from(kept).unwrap()..whole.len() {
-        fs::write(&path, &whole[..cut]).unwrap();
+        for name in [LOG, MIRROR] {
+            fs::write(dir.path().join(name), &whole[..cut]).unwrap();
+        }
         let (mut wal, found) = open(dir.path()).unwrap();
         assert_eq!(indices(&found), [(2, 1), (3, 1)], "cut at {cut}");
         let now = fs::read(&path).unwrap();
@@ -180,7 +183,7 @@ fn foreign_bytes_are_damage() {
 }
 
 #[test]
-fn damage_in_the_file_is_a_clear_error() {
+fn damage_in_both_files_is_a_clear_error() {
     let dir = TempDir::new().unwrap();
     let path = dir.path().join(LOG);
     let (mut wal, _) = open(dir.path()).unwrap();
@@ -189,6 +192,7 @@ fn damage_in_the_file_is_a_clear_error() {
     }
     drop(wal);
     let good = fs::read(&path).unwrap();
+    make_unreadable(&dir.path().join(MIRROR));
     for at in (0..good.len()).step_by(37) {
         let file = OpenOptions::new().write(true).open(&path).unwrap();
         file.write_all_at(&[good[at] ^ 0x10], at as u64).unwrap();
@@ -217,7 +221,9 @@ fn directory_belongs_to_one_node_of_one_cluster() {
         fs::rename(dir.path().join("away"), dir.path().join(IDENTITY)).unwrap();
     }
     fs::write(dir.path().join(IDENTITY), b"node 1").unwrap();
-    assert!(matches!(open(dir.path()), Err(MetaError::Corrupt { .. })));
+    let other = Identity { node: NodeId(2), ..identity() };
+    let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
+    assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
     // Killed between the log and the identity: it is written again.
     fs::remove_file(dir.path().join(IDENTITY)).unwrap();
     drop(open(dir.path()).unwrap());
@@ -229,6 +235,7 @@ fn lost_log_is_not_bootstrapped_again() {
     let dir = TempDir::new().unwrap();
     drop(open(dir.path()).unwrap());
     fs::remove_file(dir.path().join(LOG)).unwrap();
+    fs::remove_file(dir.path().join(MIRROR)).unwrap();
     assert!(matches!(open(dir.path()), Err(MetaError::LogLost { .. })));
     fs::remove_file(dir.path().join(IDENTITY)).unwrap();
     fs::create_dir(dir.path().join(APPLIED)).unwrap();
@@ -243,7 +250,7 @@ fn a_rewrite_that_was_killed_changed_nothing() {
     let (mut wal, _) = open(dir.path()).unwrap();
     wal.persist(&batch(2, 3, 1)).unwrap();
     drop(wal);
-    fs::write(dir.path().join(LOG_NEW), b"half a fil").unwrap();
+    fs::write(dir.path().join("raft.wal.tmp"), b"half a fil").unwrap();
     let (mut wal, found) = open(dir.path()).unwrap();
     assert_eq!(indices(&found), [(2, 1), (3, 1), (4, 1)]);
     wal.rewrite(&found).unwrap();
@@ -264,17 +271,156 @@ fn one_owner_at_a_time() {
 fn after_a_failed_write_nothing_more_is_written() {
     let dir = TempDir::new().unwrap();
     let (mut wal, _) = open(dir.path()).unwrap();
-    let good = wal.file.file.try_clone().unwrap();
-    wal.file.file = OpenOptions::new().write(true).open("/dev/full").unwrap();
+    let good = wal.copies.files[0].file.try_clone().unwrap();
+    wal.copies.files[0].file = OpenOptions::new().write(true).open("/dev/full").unwrap();
     let error = wal.persist(&batch(2, 1, 1)).unwrap_err();
     let WalError::Io { source, .. } = error.downcast_ref().unwrap() else { panic!("{error}") };
     assert_eq!(source.kind(), io::ErrorKind::StorageFull, "errno is kept");
     let code = types::ErrorCode::find(&error.to_string());
     assert_eq!(code, Some(types::ErrorCode::RaftLogOutOfSpace), "{error}");
-    wal.file.file = good;
+    wal.copies.files[0].file = good;
     let again = wal.persist(&batch(2, 1, 1)).unwrap_err();
     assert!(matches!(again.downcast_ref(), Some(WalError::Failed)));
     assert!(wal.rewrite(&bootstrap()).is_err());
     drop(wal);
     assert_eq!(open(dir.path()).unwrap().1, bootstrap());
+}
+
+/// Reading this file at offset 0 fails with EIO.
+const UNREADABLE: &str = "/proc/self/mem";
+
+fn make_unreadable(path: &Path) {
+    fs::remove_file(path).unwrap();
+    std::os::unix::fs::symlink(UNREADABLE, path).unwrap();
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Fault {
+    Unreadable,
+    Missing,
+    /// At this percentage of the file's length.
+    FlippedBit(usize),
+    /// It looks like a torn write.
+    LastSectorZeroed,
+}
+
+const FAULTS: [Fault; 8] = [
+    Fault::Unreadable,
+    Fault::Missing,
+    Fault::FlippedBit(0),
+    Fault::FlippedBit(5),
+    Fault::FlippedBit(50),
+    Fault::FlippedBit(95),
+    Fault::FlippedBit(100),
+    Fault::LastSectorZeroed,
+];
+
+fn inject(fault: Fault, path: &Path) {
+    let mut bytes = fs::read(path).unwrap();
+    let last = bytes.len() - 1;
+    match fault {
+        Fault::Unreadable => return make_unreadable(path),
+        Fault::Missing => return fs::remove_file(path).unwrap(),
+        Fault::FlippedBit(percent) => bytes[last * percent / 100] ^= 4,
+        Fault::LastSectorZeroed => bytes[last / 512 * 512..].fill(0),
+    }
+    OpenOptions::new().write(true).open(path).unwrap().write_all_at(&bytes, 0).unwrap();
+}
+
+/// A log whose entries end at index 21.
+fn filled(dir: &Path) -> Wal {
+    let (mut wal, _) = open(dir).unwrap();
+    for first in [2, 12] {
+        wal.persist(&batch(first, 10, 1)).unwrap();
+    }
+    wal
+}
+
+#[test]
+fn any_one_damaged_file_costs_nothing_at_a_start() {
+    for name in [LOG, MIRROR, IDENTITY] {
+        for fault in FAULTS {
+            let dir = TempDir::new().unwrap();
+            drop(filled(dir.path()));
+            inject(fault, &dir.path().join(name));
+            let (wal, found) = open(dir.path()).unwrap();
+            assert_eq!(
+                (found.entries.len(), found.hard_state.commit),
+                (20, 11),
+                "{name} {fault:?}"
+            );
+            for file in wal.expected_files() {
+                assert_eq!(fs::read(&file.path).unwrap(), file.bytes, "{name} {fault:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn crash_during_the_repair_of_a_last_frame_loses_nothing() {
+    for name in [LOG, MIRROR] {
+        let dir = TempDir::new().unwrap();
+        let path = dir.path().join(name);
+        drop(filled(dir.path()));
+        inject(Fault::LastSectorZeroed, &path);
+        let damaged = fs::read(&path).unwrap();
+        drop(open(dir.path()).unwrap());
+        // Only the other file's rename has reached the disk.
+        fs::write(&path, damaged).unwrap();
+        assert_eq!(open(dir.path()).unwrap().1.entries.len(), 20, "{name}");
+    }
+}
+
+#[test]
+fn scrub_repairs_each_file_before_the_next_one_rots() {
+    for fault in FAULTS {
+        let dir = TempDir::new().unwrap();
+        let wal = SharedWal::new(filled(dir.path()));
+        for (name, index) in [LOG, MIRROR, IDENTITY].into_iter().zip(22..) {
+            assert!(wal.scrub().run().unwrap().is_empty());
+            inject(fault, &dir.path().join(name));
+            assert_eq!(wal.scrub().run().unwrap(), [dir.path().join(name)], "{fault:?}");
+            wal.lock().persist(&batch(index, 1, 1)).unwrap();
+        }
+        drop(wal);
+        inject(fault, &dir.path().join(MIRROR));
+        assert_eq!(open(dir.path()).unwrap().1.entries.len(), 23, "{fault:?}");
+    }
+}
+
+#[test]
+fn append_that_meets_a_bad_sector_moves_the_log() {
+    for copy in 0..2 {
+        let dir = TempDir::new().unwrap();
+        let mut wal = filled(dir.path());
+        // Writes to such low addresses fail with EIO, too.
+        wal.copies.files[copy].file = OpenOptions::new().write(true).open(UNREADABLE).unwrap();
+        wal.persist(&batch(22, 1, 1)).unwrap();
+        wal.persist(&batch(23, 1, 1)).unwrap();
+        assert_eq!(wal.take_repaired().len(), 1);
+        drop(wal);
+        assert_eq!(
+            fs::read(dir.path().join(LOG)).unwrap(),
+            fs::read(dir.path().join(MIRROR)).unwrap()
+        );
+        assert_eq!(open(dir.path()).unwrap().1.entries.len(), 22);
+    }
+}
+
+#[test]
+fn rollback_leaves_no_outdated_mirror() {
+    let dir = TempDir::new().unwrap();
+    drop(filled(dir.path()));
+    // What 0.4.0 does when it starts, and when it then commits an entry.
+    let path = dir.path().join("raft.wal");
+    let mut bytes = fs::read(&path).unwrap();
+    bytes.extend(encoded(Kind::Batch, 3, &batch(22, 1, 1)).unwrap());
+    fs::write(dir.path().join("raft.wal.new"), &bytes).unwrap();
+    fs::rename(dir.path().join("raft.wal.new"), &path).unwrap();
+
+    inject(Fault::Unreadable, &path);
+    assert!(matches!(open(dir.path()), Err(MetaError::Corrupt { .. })));
+    fs::remove_file(&path).unwrap();
+    fs::write(&path, bytes).unwrap();
+    assert_eq!(open(dir.path()).unwrap().1.entries.len(), 21);
 }

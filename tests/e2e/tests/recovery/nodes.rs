@@ -59,7 +59,11 @@ async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
     write(&lab, 1, &single, 9).await;
     let meta = lab.layout.data_dir(2).join("meta");
     let reinstall = || fs::remove_dir_all(&meta).unwrap();
-    let damage = || fs::write(meta.join("raft.wal"), [0x55; 4096]).unwrap();
+    let damage = || {
+        for file in ["raft.wal", "raft.wal.new"] {
+            fs::write(meta.join(file), [0x55; 4096]).unwrap();
+        }
+    };
     let move_disk = || {
         reinstall();
         fs::create_dir_all(lab.layout.node_dir(4)).unwrap();

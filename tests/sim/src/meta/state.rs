@@ -51,6 +51,7 @@ impl Meta {
             keep_entries: snapshot_entries / 8,
             election_ticks: Some(ticks),
             versions,
+            contain_bugs: false,
             ..DriverConfig::new(node, instance)
         };
         let driver = disk.open(config, keeps)?;

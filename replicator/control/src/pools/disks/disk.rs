@@ -150,6 +150,11 @@ impl Disk {
         self.view.send_modify(|view| view.close(after(errno), error));
     }
 
+    /// Records that the data thread has closed the pool because its store panicked.
+    pub(crate) fn panicked(&self, panic: &types::Panic) {
+        self.view.send_modify(|view| view.close(PoolState::Failing, panic.to_string()));
+    }
+
     /// Records why the pool is not open.
     pub(crate) fn refused(&self, error: &DiskError) {
         self.view.send_modify(|view| {

@@ -15,6 +15,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use types::VolumeId;
 
+/// How long `holdfast status` shows a panic that the daemon has survived.
+const PANIC_SHOWN_FOR: core::time::Duration = core::time::Duration::from_secs(3600);
+
 /// Events buffered for a slow watcher before its stream applies backpressure.
 const WATCH_BUFFER: usize = 64;
 /// The limit of `CompareReplicasResponse::lost`.
@@ -112,7 +115,12 @@ impl ControlService {
             boot_id: node.process.boot.to_string(),
             tls: node.credentials.as_ref().and_then(tls::describe),
             leader: leader.0,
-            suspended: raft.suspended.map(|reason| reason.to_string()).unwrap_or_default(),
+            suspended: raft.why_suspended().unwrap_or_default(),
+            halted: raft.suspended == Some(metadata::Suspension::Halted),
+            recent_panic: node
+                .events
+                .last_within(api::EventKind::PanicContained, PANIC_SHOWN_FOR)
+                .unwrap_or_default(),
             leader_address: state
                 .nodes
                 .get(&leader)

@@ -116,6 +116,7 @@ impl Cluster {
                 snapshot_bytes: 1 << 20,
                 keep_entries: 10,
                 election_ticks: Some(10 + (node as usize - 1) * 2 % 10),
+                contain_bugs: false,
                 ..DriverConfig::new(NodeId(node), EngineInstance::default())
             };
             let applied = TestApplied::default();

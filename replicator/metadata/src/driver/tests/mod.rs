@@ -6,6 +6,7 @@ mod cluster;
 mod elections;
 mod fuzz;
 mod generations;
+mod halt;
 mod keys;
 mod log;
 mod members;

@@ -174,8 +174,9 @@ conditions! {
     PoolFailed, Degraded, "a disk is failing or missing",
         "Its pool was closed after an I/O error, or cannot be opened. It is reopened as soon as \
          the disk works. After 5 minutes its replicas are rebuilt in other pools.",
-        "Read the kernel log on NODE, and reconnect the disk. If it is dead, put in a blank disk \
-         and run `holdfast node replace-disk NODE`.";
+        "Read the kernel log on NODE, and reconnect the disk. If the disk can be read, keep it: \
+         `replicator pool verify` on NODE shows what is intact. Replace only a dead disk, with \
+         `holdfast node replace-disk NODE`.";
     DiskBlank, Degraded, "a blank disk is in the place of a pool",
         "The node's disk was replaced or erased. Holdfast formats it only on request.",
         "If the old disk still works, put it back. Otherwise run `holdfast node replace-disk NODE`.";

@@ -21,6 +21,7 @@ mod migration;
 mod mover;
 mod no_pool;
 mod orphan;
+mod pool_metadata;
 mod pool_swap;
 mod replacement;
 mod restart_grace;

@@ -185,6 +185,10 @@ pub enum DataEvent {
     },
     /// A pool has no free extent, or none for a volume that needs a new one.
     PoolFull { pool: PoolId },
+    /// See [`store::Event::MetadataDamaged`].
+    MetadataDamaged { pool: PoolId, part: store::MetadataPart },
+    /// See [`store::Event::LogEndUnreadable`].
+    LogEndUnreadable { pool: PoolId },
     /// See [`engine::Output::Paused`].
     Paused { volume: VolumeId, epoch: Epoch },
     /// Writes of a volume have been waiting for free space for several seconds, or the wait is

@@ -217,6 +217,16 @@ impl LocalStore {
                     cx.report(DataEvent::PoolClosed { pool, errno });
                 }
             }
+            Event::MetadataDamaged { part } => {
+                if let Some(pool) = &self.pool {
+                    cx.report(DataEvent::MetadataDamaged { pool: pool.id, part });
+                }
+            }
+            Event::LogEndUnreadable => {
+                if let Some(pool) = &self.pool {
+                    cx.report(DataEvent::LogEndUnreadable { pool: pool.id });
+                }
+            }
             Event::ReadError { replica, offset, errno } => {
                 warn!(%replica, offset, errno, "disk read error; another replica will be read");
             }

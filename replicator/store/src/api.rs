@@ -98,6 +98,9 @@ pub enum Admin {
     Probe,
     /// See [`crate::Store::refuse_new_epochs`].
     RefuseNewEpochs(bool),
+    /// Reads the pool's metadata back, and starts to repair what is damaged. Each finding is an
+    /// [`Event::MetadataDamaged`]. It takes about 7 minutes per TiB of data, and needs timers.
+    ScrubMetadata,
     /// Grows the pool to fill its device. Does nothing if that would add no extent.
     Grow {
         /// The present size of the device in bytes. The size of a file must be durable.
@@ -132,6 +135,32 @@ pub enum Admin {
 pub enum PoolFeature {
     /// Thinly written redirect extents stay unmerged, and are later copied back into their bases.
     CopyBack = 1,
+    /// The log and the checkpoint survive the loss of any one block.
+    RedundantJournal = 2,
+}
+
+/// A kind of metadata in a pool.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MetadataPart {
+    Label,
+    Superblock,
+    Catalog,
+    Checkpoint,
+    Log,
+    ChecksumPage,
+}
+
+impl std::fmt::Display for MetadataPart {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Label => "the partition table",
+            Self::Superblock => "a superblock",
+            Self::Catalog => "a catalog area",
+            Self::Checkpoint => "a block of the checkpoint",
+            Self::Log => "a block of the log",
+            Self::ChecksumPage => "a checksum page",
+        })
+    }
 }
 
 /// An action for the caller. Actions must be started in order, but disk operations may complete in
@@ -183,6 +212,11 @@ pub enum Event {
     /// and submits no more I/O. The caller must wait for the operations in flight, drop the store,
     /// and open the pool again under a new boot id, because unflushed writes may be gone.
     PoolFailed { errno: i32 },
+    /// Metadata was unreadable or corrupt, and is rewritten or replaced. Nothing was lost.
+    MetadataDamaged { part: MetadataPart },
+    /// When the pool was opened, every copy of the block after the end of its log was unreadable.
+    /// It was taken for a write that a power cut had torn. If it was durable, its records are lost.
+    LogEndUnreadable,
     /// A disk read failed. The replica stays in service, and its engine can read from another
     /// replica.
     ReadError {
@@ -308,7 +342,7 @@ pub struct PoolStats {
     pub flushes: u64,
     /// Syncs of the device.
     pub syncs: u64,
-    /// Log blocks written.
+    /// Log blocks written, without their copies.
     pub log_blocks: u64,
     /// Checkpoints completed since the pool was opened.
     pub checkpoints: u64,

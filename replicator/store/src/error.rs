@@ -131,6 +131,13 @@ pub enum OpenError {
         block: u64,
         reason: String,
     },
+    /// The disk works, but a block of the checkpoint or the log is unreadable and cannot be
+    /// reconstructed.
+    #[error(
+        "the pool's metadata is unreadable at offset {offset} (I/O error {errno}), but the rest of \
+         the disk can be read (see `replicator pool verify`)"
+    )]
+    MetadataUnreadable { errno: i32, offset: u64 },
     /// The disk failed.
     #[error("I/O error {errno} at pool offset {offset}")]
     Io { errno: i32, offset: u64 },

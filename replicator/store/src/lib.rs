@@ -29,7 +29,7 @@
 //!
 //! - `format`: the on-disk format (layout, superblock, log records, checkpoint, checksum pages).
 //! - `state`: the persistent state, and the one function that changes it.
-//! - `pool`: write ordering (log, checkpoints, allocation, checksums, syncs).
+//! - `pool`: write ordering (log, checkpoints, allocation, checksums, syncs), and the metadata scrub.
 //! - `recovery`: formatting and opening a pool, and reading one offline.
 //! - `service`: sessions, seals and leases, and the handler of each request.
 #![forbid(unsafe_code)]
@@ -45,8 +45,8 @@ mod state;
 mod store;
 
 pub use api::{
-    Admin, BlockLocation, Event, FamilyInfo, Input, IoId, IoResult, MAX_SESSION_OPS, Output,
-    PoolFeature, PoolStats, ReplicaInfo, SessionId, Usage,
+    Admin, BlockLocation, Event, FamilyInfo, Input, IoId, IoResult, MAX_SESSION_OPS, MetadataPart,
+    Output, PoolFeature, PoolStats, ReplicaInfo, SessionId, Usage,
 };
 pub use error::{OpenError, StoreError};
 pub use format::lost::{MarkerSecret, lost_block_offset};

@@ -16,7 +16,7 @@
 //! - Lists of differences are complete (R19, `differences`).
 //! - New writes do not change neighboring blocks (R23).
 //!
-//! It does not cover I/O errors, corruption (see [`crate::rot`]), or the engine.
+//! It does not cover unreadable data blocks, write errors, corruption (see [`crate::rot`]), or the engine.
 
 use crate::growth::BALLAST;
 use crate::image::Image;

@@ -1,11 +1,13 @@
 //! A disk image: one possible content after a power cut, stored as a few changed blocks on top of
 //! the media. It also records the operations that recovery performs on it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BLOCK, Buf, BufMut};
 
-use kit::disk::{BlockData, Pending, Version, fill};
+use kit::disk::{BlockData, Pending, Version, blocks, fill};
+
+const EIO: i32 = 5;
 
 /// A synchronous operation of a recovery.
 #[derive(Clone, Debug)]
@@ -20,6 +22,8 @@ pub enum Step {
 pub struct Image<'a> {
     media: &'a [BlockData],
     over: BTreeMap<u32, BlockData>,
+    /// The blocks that fail every read which includes them, until they are written.
+    unreadable: BTreeSet<u32>,
     /// The operations performed through [`store::PoolDisk`].
     pub steps: Vec<Step>,
 }
@@ -28,7 +32,7 @@ impl<'a> Image<'a> {
     /// `media`, with the blocks in `over` replaced.
     #[must_use]
     pub const fn new(media: &'a [BlockData], over: BTreeMap<u32, BlockData>) -> Self {
-        Self { media, over, steps: Vec::new() }
+        Self { media, over, unreadable: BTreeSet::new(), steps: Vec::new() }
     }
 
     #[must_use]
@@ -37,14 +41,20 @@ impl<'a> Image<'a> {
     }
 
     pub fn put(&mut self, block: u32, content: BlockData) {
+        self.unreadable.remove(&block);
         self.over.insert(block, content);
     }
 
-    #[must_use]
-    pub fn read(&self, offset: u64, len: u64) -> Buf {
+    pub fn make_unreadable(&mut self, block: u32) {
+        self.unreadable.insert(block);
+    }
+
+    /// # Errors
+    /// EIO, if any of the blocks is unreadable.
+    pub fn read(&mut self, offset: u64, len: u64) -> Result<Buf, i32> {
         let mut buf = BufMut::with_len(len as usize);
-        fill(&mut buf, offset, |block| self.get(block));
-        buf.freeze()
+        store::PoolDisk::read_at(self, offset, &mut buf)?;
+        Ok(buf.freeze())
     }
 
     /// Writes `data`, or zeros.
@@ -94,6 +104,9 @@ impl store::PoolDisk for Image<'_> {
     }
 
     fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32> {
+        if self.unreadable.range(blocks(offset, buf.len() as u64)).next().is_some() {
+            return Err(EIO);
+        }
         fill(buf, offset, |block| self.get(block));
         Ok(())
     }

@@ -1,5 +1,8 @@
 //! What distinguishes the workloads of different seeds.
 
+use kit::Rng;
+use store::PoolFeature;
+
 /// The workload parameters of a seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
@@ -12,6 +15,19 @@ pub struct Mix {
     pub max_completions: u64,
     /// The device is enlarged whenever the pool is nearly full.
     pub grows: bool,
-    /// The pool gets [`store::PoolFeature::CopyBack`] at some point.
+    /// The pool gets [`PoolFeature::CopyBack`] at some point.
     pub copies_back: bool,
+    /// The pool gets [`PoolFeature::RedundantJournal`] at some point.
+    pub redundant: bool,
+}
+
+impl Mix {
+    /// The feature to enable after an action, if any.
+    pub(crate) fn next_feature(&self, rng: &mut Rng) -> Option<PoolFeature> {
+        match rng.below(20) {
+            0 if self.copies_back => Some(PoolFeature::CopyBack),
+            1 if self.redundant => Some(PoolFeature::RedundantJournal),
+            _ => None,
+        }
+    }
 }

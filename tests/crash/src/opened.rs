@@ -71,7 +71,7 @@ impl<'i, 'm> Opened<'i, 'm> {
                     continue;
                 }
                 Output::Read { id, offset, len } => {
-                    (id, IoResult::Read(Ok(self.image.read(offset, len.into()))))
+                    (id, IoResult::Read(self.image.read(offset, len.into())))
                 }
                 Output::Write { id, offset, data, .. } => {
                     self.image.write(offset, data.len() as u64, Some(&data));

@@ -9,7 +9,8 @@
 //!   checksums. The test verifies that wrong data comes only from such regions, which a resync
 //!   compares with another replica (R19).
 //! - `tail`: damage to the newest log blocks looks like a torn write, because no later block shows
-//!   that they were durable.
+//!   that they were durable. In a redundant journal, which three seeds in four have, both copies of
+//!   the block must be damaged.
 //!
 //! Two simultaneous faults are not covered.
 
@@ -192,6 +193,16 @@ fn places(now: &[BlockData], then: &[BlockData], data: u32) -> Places {
     Places { metadata, data: used(data..now.len() as u32), changed, tail }
 }
 
+/// Whether the first superblock has the flag of [`store::PoolFeature::RedundantJournal`].
+fn is_redundant(blocks: &[BlockData]) -> bool {
+    const FEATURES_AT: usize = 136;
+    let mut all = blocks.iter().flatten().map(Buf::as_slice);
+    let features = all
+        .find(|block| block.starts_with(b"HOLDFAST"))
+        .map_or(0, |block| word(block, FEATURES_AT));
+    features & store::PoolFeature::RedundantJournal as u64 != 0
+}
+
 fn pick(blocks: &[u32], rng: &mut Rng) -> u32 {
     if blocks.is_empty() { 0 } else { blocks[rng.index(blocks.len())] }
 }
@@ -309,7 +320,7 @@ fn open_and_damaged(
 }
 
 /// Runs a workload. Returns the disk, its content at the halfway point, and the model.
-fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
+fn worked(rng: &mut Rng, moment: Moment, redundant: bool) -> (Disk, Vec<BlockData>, Model) {
     let extent_size = [64 << 10, 256 << 10, 1 << 20][rng.index(3)];
     let mut disk = Disk::of(formatted(extent_size).media, Lie::Honest);
     let mut image = Image::new(&disk.media, BTreeMap::new());
@@ -324,6 +335,7 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
         max_completions: 4,
         grows: false,
         copies_back: true,
+        redundant,
     };
     let mut work = Work::new(disk, store, Model::default(), rng.fork(), mix);
     let nothing: &mut dyn FnMut(&Disk, &Model) = &mut |_, _| {};
@@ -344,7 +356,8 @@ fn worked(rng: &mut Rng, moment: Moment) -> (Disk, Vec<BlockData>, Model) {
 #[must_use]
 pub fn run(seed: u64, moment: Moment, faults: u64) -> RotTally {
     let mut rng = Rng::from_seed(seed ^ 0x0bad);
-    let (disk, then, model) = worked(&mut rng, moment);
+    let redundant = !seed.is_multiple_of(4);
+    let (disk, then, model) = worked(&mut rng, moment, redundant);
     let now = disk.view();
     let places = places(&now, &then, disk.data());
     let mut image = Image::new(&now, BTreeMap::new());
@@ -363,7 +376,8 @@ pub fn run(seed: u64, moment: Moment, faults: u64) -> RotTally {
             _ => damaged(&now, &fault, &model, &truth, moment),
         }));
         tally.faults += 1;
-        let tail = fault.blocks.iter().any(|(block, _)| places.tail.contains(block));
+        let in_tail = fault.blocks.iter().filter(|(block, _)| places.tail.contains(block)).count();
+        let tail = in_tail > usize::from(is_redundant(&now));
         match outcome {
             Ok(Outcome::Refused) => tally.refused += 1,
             Ok(Outcome::Detected) => tally.detected += 1,

@@ -9,11 +9,11 @@ use crate::model::Model;
 use crate::observed::Observed;
 use crate::workload::Work;
 use kit::Rng;
-use kit::disk::{Disk, Lie, fill};
+use kit::disk::{Disk, Lie, Pending, Version, fill};
 use kit::ids::{CLUSTER, POOL};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use store::{FormatOptions, PoolDisk};
+use store::{FormatOptions, OfflinePool, OpenError, PoolDisk};
 use types::{BLOCK, Buf, BufMut};
 
 /// The parameters of a run.
@@ -43,6 +43,8 @@ pub struct Tally {
     pub recoveries: u64,
     /// Those images that come from a process crash without power loss.
     pub kills: u64,
+    /// Those images in which the cut has left a block of metadata unreadable.
+    pub unreadable: u64,
     /// Moments at which power was cut.
     pub prefixes: u64,
     /// Moments for which every subset was tried.
@@ -70,6 +72,7 @@ impl Tally {
         self.images += other.images;
         self.recoveries += other.recoveries;
         self.kills += other.kills;
+        self.unreadable += other.unreadable;
         self.prefixes += other.prefixes;
         self.exhaustive += other.exhaustive;
         self.checkpoints += other.checkpoints;
@@ -95,6 +98,8 @@ struct Cuts {
     seed: u64,
     boot: u8,
     plan: Plan,
+    /// The first block of the first extent.
+    first_data: u32,
     rng: Rng,
     tally: Tally,
 }
@@ -136,6 +141,38 @@ impl Cuts {
         }
         if self.rng.one_in(4) {
             self.kill(disk, model);
+        }
+        if let Some(torn) = self.pick_metadata(&disk.pending) {
+            self.tear(disk, &cut, torn, model);
+        }
+    }
+
+    /// Chooses a block of metadata that is being written. An unreadable block of data is lost, which
+    /// the model cannot express.
+    fn pick_metadata(&mut self, pending: &Pending) -> Option<u32> {
+        let mut candidates = Vec::new();
+        for (block, versions) in pending {
+            if *block < self.first_data || versions.iter().any(is_metadata_among_groups) {
+                candidates.push(*block);
+            }
+        }
+        (!candidates.is_empty()).then(|| candidates[self.rng.index(candidates.len())])
+    }
+
+    /// Simulates a power cut that leaves the block `torn` unreadable.
+    fn tear(&mut self, disk: &Disk, cut: &Cut, torn: u32, model: &Model) {
+        let choice = cut.sample(&mut self.rng);
+        let mut image = image(disk, cut, &choice);
+        image.make_unreadable(torn);
+        let how = self.how(false);
+        self.tally.unreadable += 1;
+        if let Err(what) = self.one(&image, model, how) {
+            let Self { seed, boot, .. } = self;
+            let prefix = self.tally.prefixes;
+            let kept = cut.describe(&choice);
+            self.tally.losses.push(format!(
+                "seed {seed}, boot {boot}, prefix {prefix}, block {torn} unreadable, kept {kept}: {what}"
+            ));
         }
     }
 
@@ -237,6 +274,23 @@ impl Cuts {
     }
 }
 
+/// Whether this is a checksum page or a superblock, which are also stored after the first extent.
+fn is_metadata_among_groups(version: &Version) -> bool {
+    let bytes = version.content.as_ref().map_or(&[][..], Buf::as_slice);
+    bytes.starts_with(b"HFC2") || bytes.starts_with(b"HOLDFAST")
+}
+
+/// The first block of the first extent of a new pool, whose extents end just before superblock C.
+fn first_data(disk: &Disk, extent_size: u64) -> Result<u32, OpenError> {
+    let mut image = Image::new(&disk.media, BTreeMap::new());
+    let capacity = OfflinePool::open(&mut image)?.summary().capacity;
+    let last_superblock = disk.media.iter().rposition(|block| {
+        block.as_ref().is_some_and(|block| block.as_slice().starts_with(b"HOLDFAST"))
+    });
+    let end = last_superblock.ok_or(OpenError::SuperblocksCorrupt)? as u64 * BLOCK;
+    Ok(((end - end % extent_size - capacity) / BLOCK) as u32)
+}
+
 fn image<'a>(disk: &'a Disk, cut: &Cut, choice: &Choice) -> Image<'a> {
     let mut over = BTreeMap::new();
     cut.apply(choice, |block, content| {
@@ -312,10 +366,15 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         max_completions: 1 + rng.below(6),
         grows: seed % 3 == 1,
         copies_back: seed % 4 != 3,
+        redundant: seed % 5 != 3,
     };
     let tally = Tally::default();
-    let mut cuts = Cuts { seed, boot: 1, plan, rng: rng.fork(), tally };
     let empty = formatted(extent_size);
+    let first_data = match first_data(&empty, extent_size) {
+        Ok(block) => block,
+        Err(error) => return Tally { losses: vec![format!("seed {seed}: {error}")], ..tally },
+    };
+    let mut cuts = Cuts { seed, boot: 1, plan, first_data, rng: rng.fork(), tally };
     let mut media = match if mix.grows { nearly_full(empty) } else { Ok(empty.media) } {
         Ok(media) => media,
         Err(what) => return Tally { losses: vec![format!("seed {seed}: {what}")], ..cuts.tally },

@@ -348,9 +348,8 @@ impl Work {
             self.growing = Some(op);
             self.step(Input::Admin { op, admin }, cut);
         }
-        if self.mix.copies_back && self.rng.one_in(20) {
-            let admin = Admin::EnableFeature(store::PoolFeature::CopyBack);
-            self.step(Input::Admin { op: ENABLING, admin }, cut);
+        if let Some(feature) = self.mix.next_feature(&mut self.rng) {
+            self.step(Input::Admin { op: ENABLING, admin: Admin::EnableFeature(feature) }, cut);
         }
         if self.rng.one_in(25) {
             let op = self.unique();

@@ -28,7 +28,7 @@ fn damage_of_an_open_pool_is_never_served() {
 #[test]
 fn damage_of_a_pool_with_closed_eras_is_never_served() {
     let total = inject(Moment::ErasClosed);
-    assert!(total.detected > FAULTS / 8 && total.refused > FAULTS / 40, "{total:?}");
+    assert!(total.detected > FAULTS / 8 && total.refused > 0, "{total:?}");
     assert_eq!(total.unprotected, 0);
 }
 

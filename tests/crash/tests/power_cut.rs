@@ -42,6 +42,7 @@ fn nothing_is_lost_whatever_survives_a_cut() {
         (total.exhaustive, "a moment of which every subset was tried"),
         (total.recoveries, "a recovery that was cut"),
         (total.kills, "a death of the process alone"),
+        (total.unreadable, "a torn block that is unreadable"),
         (total.checkpoints, "a checkpoint"),
         (total.redirected, "a redirect extent"),
         (total.sparse, "a sparse extent"),

@@ -2,8 +2,8 @@
 //! reads and what could survive a power cut.
 //!
 //! A write becomes visible when it completes. A sync makes durable the writes that completed before
-//! it began. Offsets and lengths are in bytes, and multiples of 4 KiB. No operation fails: a harness
-//! injects its errors before it calls the disk.
+//! it began. Offsets and lengths are in bytes, and multiples of 4 KiB. A bad sector fails every read that
+//! includes it, until it is written. A harness injects all other errors before it calls the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,6 +56,8 @@ pub struct Disk {
     pub media: Vec<BlockData>,
     /// What may or may not be on the media.
     pub pending: Pending,
+    /// The blocks with a bad sector; see [`Self::is_readable`].
+    pub unreadable: BTreeSet<u32>,
     submitted: BTreeMap<u64, InFlightWrite>,
     /// The zeroing writes, by number.
     zeroing: BTreeSet<u64>,
@@ -75,6 +77,12 @@ fn content(data: Option<&Buf>, index: u32) -> BlockData {
     let at = index as usize * SIZE;
     let content = data?.slice(at..at + SIZE);
     (!types::is_zeros(content.as_slice())).then_some(content)
+}
+
+/// The numbers of the blocks of a range.
+#[must_use]
+pub fn blocks(offset: u64, len: u64) -> std::ops::Range<u32> {
+    (offset / BLOCK) as u32..((offset + len) / BLOCK) as u32
 }
 
 /// Fills `buf` from blocks of `get`, beginning at `offset`.
@@ -152,6 +160,12 @@ impl Disk {
         }
     }
 
+    /// Whether a read of this range succeeds. One bad sector fails all of it.
+    #[must_use]
+    pub fn is_readable(&self, offset: u64, len: u64) -> bool {
+        self.unreadable.range(blocks(offset, len)).next().is_none()
+    }
+
     /// The bytes that reads see.
     #[must_use]
     pub fn read(&self, offset: u64, len: u64) -> Buf {
@@ -219,10 +233,13 @@ impl Disk {
 
     /// Whether the block has zeros whatever a power cut keeps. Zeroing it changes nothing.
     fn is_blank(&self, block: u32) -> bool {
-        self.media[block as usize].is_none() && !self.pending.contains_key(&block)
+        self.media[block as usize].is_none()
+            && !self.pending.contains_key(&block)
+            && !self.unreadable.contains(&block)
     }
 
     fn make_visible(&mut self, block: u32, mut version: Version, durable: bool) {
+        self.unreadable.remove(&block);
         let versions = self.pending.entry(block).or_default();
         if durable && self.lie != Lie::DurableWrites {
             self.media[block as usize] = version.content;
@@ -301,6 +318,14 @@ impl Disk {
                 self.media[block as usize] = versions[pick as usize].content.clone();
             }
         }
+    }
+
+    /// Like [`Self::power_loss`], but a sector of `torn` is left unreadable, as when the power fails
+    /// while the head is writing it. That block must have a pending write.
+    pub fn power_loss_during(&mut self, torn: u32, rng: &mut Rng, data: u64) {
+        assert!(self.pending.contains_key(&torn), "block {torn} is not being written");
+        self.power_loss(rng, data);
+        self.unreadable.insert(torn);
     }
 
     fn tear(&mut self, block: u32, versions: &[Version], rng: &mut Rng) {

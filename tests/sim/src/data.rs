@@ -279,7 +279,10 @@ impl World {
                 }
                 self.report(at.node, DataEvent::PoolClosed { pool, errno });
             }
-            store::Event::ReadError { .. } | store::Event::ChecksumMismatch { .. } => {}
+            store::Event::ReadError { .. }
+            | store::Event::ChecksumMismatch { .. }
+            | store::Event::MetadataDamaged { .. }
+            | store::Event::LogEndUnreadable => {}
         }
     }
 

@@ -5,6 +5,7 @@ use super::part::Attacher;
 use super::{damage, isr, pause};
 use crate::access::grants;
 use crate::convert;
+use crate::pools::scrub;
 use client::api::{EventKind, Notice};
 use data::{DataEvent, Victim};
 use metadata::{ClusterVersion, Command};
@@ -104,6 +105,14 @@ pub(crate) async fn follow_data_events(
             DataEvent::Panicked(panic) => return panic.to_string(),
             DataEvent::Paused { volume, epoch } => {
                 runtime::spawn(pause::follow(attacher, volume, epoch));
+            }
+            DataEvent::MetadataDamaged { pool, part } => {
+                let path = attacher.pools.path_of(pool).unwrap_or_default();
+                node.events.report(scrub::repaired(&path, part));
+            }
+            DataEvent::LogEndUnreadable { pool } => {
+                let path = attacher.pools.path_of(pool).unwrap_or_default();
+                node.events.report(scrub::log_end_unreadable(&path));
             }
             DataEvent::PoolFull { pool } => {
                 let path = attacher.pools.path_of(pool).unwrap_or_default();

@@ -19,6 +19,7 @@ mod remove;
 mod reopen;
 mod replace_disk;
 pub(crate) mod salvage;
+pub(crate) mod scrub;
 pub(crate) mod shutdown;
 pub(crate) mod statistics;
 mod storage;

@@ -4,7 +4,7 @@
 use super::disks::{Disk, Entry, Origin};
 use super::part::Pools;
 use super::remove::drop_record;
-use super::{catalog, epochs, features, free_space, growth, orphans, reconcile, reopen};
+use super::{catalog, epochs, features, free_space, growth, orphans, reconcile, reopen, scrub};
 use core::time::Duration;
 use metadata::PoolMode;
 use runtime::{JoinError, JoinSet, timeout};
@@ -56,6 +56,7 @@ async fn serve(pools: Arc<Pools>, disk: Arc<Disk>) {
         () = epochs::run(node, &disk) => {}
         () = orphans::run(node, &disk) => {}
         () = features::run(node, &disk) => {}
+        () = scrub::run(&disk) => {}
         () = growth::run(node, &disk) => {}
         () = free_space::watch_pool(&pools, &disk) => {}
     }

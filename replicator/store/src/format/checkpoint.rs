@@ -162,7 +162,7 @@ pub(crate) struct Body {
     pub(crate) len: u64,
     /// The bytes at its start that are the image.
     pub(crate) image_len: u64,
-    crc: u32,
+    pub(crate) crc: u32,
 }
 
 /// Builds a body. Entries are added at one end, and whole blocks are taken from the other.

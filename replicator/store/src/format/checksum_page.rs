@@ -45,6 +45,36 @@ pub(crate) const fn known(crc: u32) -> u32 {
     if crc <= WRITING { UNKNOWN } else { crc }
 }
 
+fn valid_header(pool: PoolId, page: u32, block: &[u8]) -> Option<Header> {
+    let header: Header = bytemuck::pod_read_unaligned(&block[..HEADER]);
+    let ours = header.magic == MAGIC && header.page == page && header.pool == *pool.as_bytes();
+    (ours && block_is_intact(block, CRC_AT)).then_some(header)
+}
+
+/// The condition of the two copies of a page.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Copies {
+    Equal,
+    /// One is older than the other, or has never been written.
+    OneOutdated,
+    /// This copy (0 or 1) is damaged.
+    OneDamaged(u32),
+    /// Neither is valid, as in a page that has never been written.
+    Invalid,
+}
+
+/// Compares the copies of `page`, which are the two blocks of `both`.
+pub(crate) fn compare_copies(pool: PoolId, page: u32, both: &[u8]) -> Copies {
+    let (a, b) = both.split_at(BLOCK as usize);
+    match (valid_header(pool, page, a), valid_header(pool, page, b)) {
+        (None, None) => Copies::Invalid,
+        _ if a == b => Copies::Equal,
+        (Some(_), Some(_)) => Copies::OneOutdated,
+        _ if types::is_zeros(a) || types::is_zeros(b) => Copies::OneOutdated,
+        (valid, _) => Copies::OneDamaged(u32::from(valid.is_some())),
+    }
+}
+
 /// The newest version of a page.
 #[derive(Debug)]
 pub(crate) struct ChecksumPage {
@@ -61,13 +91,12 @@ impl ChecksumPage {
         let mut damaged = copies.contains(&None);
         for (copy, block) in (0..).zip(copies) {
             let Some(block) = block else { continue };
-            let header: Header = bytemuck::pod_read_unaligned(&block[..HEADER]);
-            let ours =
-                header.magic == MAGIC && header.page == page && header.pool == *pool.as_bytes();
-            if !ours || !block_is_intact(block, CRC_AT) {
+            let Some(header) = valid_header(pool, page, block) else {
                 // A copy that is all zeros may never have been written.
                 damaged |= !types::is_zeros(block);
-            } else if header.sequence > newest.sequence {
+                continue;
+            };
+            if header.sequence > newest.sequence {
                 bytemuck::cast_slice_mut(&mut newest.words).copy_from_slice(&block[HEADER..]);
                 newest.sequence = header.sequence;
                 newest.durable = copy;
@@ -82,6 +111,11 @@ impl ChecksumPage {
             }
         }
         newest
+    }
+
+    /// Has the next version written to this copy (0 or 1) first, because only the other is intact.
+    pub(crate) fn set_damaged(&mut self, copy: u32) {
+        self.durable = 1 - copy;
     }
 
     /// Encodes the words as the next version, with a sequence number of at least `sequence`. Returns

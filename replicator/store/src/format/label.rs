@@ -1,10 +1,10 @@
 //! The label: a GUID partition table (UEFI specification, chapter 5) with one partition of
 //! Holdfast's own type. It shows other tools that the device is in use. The store takes no
-//! information from it, and restores it when the pool is opened.
+//! information from it, and restores it when the pool is opened or scrubbed.
 
-use types::{Buf, BufMut, PoolId, is_zeros};
+use types::{BLOCK, Buf, BufMut, PoolId, is_zeros};
 
-use super::layout::PARTITION_START;
+use super::layout::{PARTITION_START, PROBED};
 
 /// The partition type 686f6c64-6661-4374-b0a7-5d1e9c3f82e4.
 const TYPE: [u8; 16] = guid(0x686f6c64_6661_4374_b0a7_5d1e9c3f82e4_u128.to_be_bytes());
@@ -83,6 +83,31 @@ pub(crate) fn encode(pool: PoolId, size: u64, sector: usize) -> [Buf; 2] {
     put(bytes, LABEL_BYTES - sector - TABLE_BYTES, &table);
     put(bytes, LABEL_BYTES - sector, &header(last, 1, last - table_sectors));
     [primary.freeze(), backup.freeze()]
+}
+
+/// The pool offset and the content of each block of the label, and of the zeros in which opening
+/// looks for the signatures of other programs. The arguments are those of [`encode`].
+pub(crate) fn blocks(pool: PoolId, size: u64, sector: usize) -> Vec<(u64, Buf)> {
+    let [primary, backup] = encode(pool, size, sector);
+    let mut blocks = Vec::new();
+    for (start, table) in [(0, primary), (size - LABEL_BYTES as u64, backup)] {
+        for at in (0..LABEL_BYTES).step_by(BLOCK as usize) {
+            blocks.push((start + at as u64, table.slice(at..at + BLOCK as usize)));
+        }
+    }
+    let zeros = Buf::zeroed(BLOCK as usize);
+    for range in [LABEL_BYTES as u64..PROBED, PARTITION_START + BLOCK..PARTITION_START + PROBED] {
+        for offset in range.step_by(BLOCK as usize) {
+            blocks.push((offset, zeros.clone()));
+        }
+    }
+    blocks
+}
+
+/// Whether `found` differs from `expected` in exactly one bit, which no partitioning tool does.
+pub(crate) fn has_one_flipped_bit(found: &[u8], expected: &[u8]) -> bool {
+    found != expected
+        && found.iter().zip(expected).map(|(a, b)| (a ^ b).count_ones()).sum::<u32>() == 1
 }
 
 fn is_our_entry(sector: &[u8]) -> bool {

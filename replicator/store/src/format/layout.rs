@@ -25,7 +25,7 @@
 //! initialized. A pool therefore grows by a superblock update alone, and only C and the label move.
 //!
 //! One area is active at a time. A checkpoint is written to the inactive area, and a superblock
-//! update then switches to it.
+//! update then switches to it. [`super::redundancy`] describes what protects an area.
 
 use std::ops::Range;
 
@@ -43,6 +43,9 @@ pub(crate) const FORMAT_VERSION: u32 = 8;
 pub(crate) const PARTITION_START: u64 = 1 << 20;
 /// Bytes at the start of a device or partition in which other programs have their signatures.
 pub(crate) const PROBED: u64 = 128 << 10;
+/// The blocks that are read to tell a bad sector from a dead disk, which fails them all. They are far
+/// apart, because the kernel merges adjacent reads and one bad sector then fails them together.
+pub(crate) const DISK_PROBES: [u64; 3] = [0, 512 << 10, 768 << 10];
 const GUARD_START: u64 = PARTITION_START + PROBED;
 /// Upper bound of [`Layout::max_redirects`].
 const MAX_REDIRECTS: u64 = 1 << 18;
@@ -266,7 +269,7 @@ impl Layout {
         (pages - u64::from(2 - area.0) * stripe + at % stripe, stripe - at % stripe)
     }
 
-    /// Pool offset of block `index` of an area's log.
+    /// Pool offset of block `index` of the space for an area's log.
     pub(crate) fn log(&self, area: Area, index: u64) -> u64 {
         self.area(area) + bytes(self.geometry.checkpoint_blocks) + index * BLOCK
     }

@@ -8,6 +8,8 @@
 //! Recovery uses it to classify a gap in the log. After a crash, valid blocks may follow the gap,
 //! but none of them claims that the missing block was durable. If one does, the missing block was
 //! corrupted later, and recovery refuses the pool instead of silently truncating the log.
+//!
+//! In a [redundant area](super::redundancy), a block is missing only if both of its copies are.
 
 use bytemuck::{Pod, Zeroable};
 use types::BLOCK;

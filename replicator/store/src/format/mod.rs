@@ -17,5 +17,6 @@ pub(crate) mod log_block;
 pub(crate) mod lost;
 pub(crate) mod record;
 pub(crate) mod redirect;
+pub(crate) mod redundancy;
 pub(crate) mod signature;
 pub(crate) mod superblock;

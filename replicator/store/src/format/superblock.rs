@@ -10,13 +10,15 @@ use types::{BLOCK, Buf, BufMut, ClusterId, PoolId};
 
 use super::block::{block_is_intact, checksum_block};
 use super::geometry::Geometry;
-use super::layout::{Area, FORMAT_VERSION, Generation, Layout};
+use super::layout::{Area, FORMAT_VERSION, Generation, Layout, Lsn};
 use super::lost::MarkerSecret;
+use super::redundancy::{AreaFormat, LogArea};
+use crate::api::PoolFeature;
 use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
 /// The bits of [`Superblock::features`] that this build knows. docs/formats.md lists them.
-const KNOWN_FEATURES: u64 = 1;
+const KNOWN_FEATURES: u64 = 1 | 2;
 
 /// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -61,7 +63,8 @@ pub(crate) struct Superblock {
     /// checkpoint writes its first block, so that no generation is used twice.
     pub(crate) reserved: Generation,
     /// The additions to the format that this pool uses. A bit is durable in all copies before its
-    /// feature is first written, and is never set by merely opening the pool (R33).
+    /// feature is first written, and is never set by merely opening the pool (R33). The exception is
+    /// the bit of [`Self::area_format`], which is set together with `area`.
     pub(crate) features: u64,
     /// It needs no feature flag. Every build rewrites the superblocks before it writes data, and one that
     /// does not know this field thereby resets it.
@@ -89,6 +92,20 @@ pub(crate) enum Found {
 }
 
 impl Superblock {
+    /// The format of the active area.
+    pub(crate) fn area_format(&self) -> AreaFormat {
+        if self.features & PoolFeature::RedundantJournal as u64 == 0 {
+            AreaFormat::Plain
+        } else {
+            AreaFormat::Redundant
+        }
+    }
+
+    /// The active area, if its log starts at `first`.
+    pub(crate) fn log_area(&self, first: Lsn) -> LogArea {
+        LogArea { area: self.area, generation: self.generation, format: self.area_format(), first }
+    }
+
     pub(crate) fn encode(&self) -> Buf {
         let mut raw = Raw::zeroed();
         raw.magic = MAGIC;

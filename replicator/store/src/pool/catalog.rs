@@ -28,7 +28,8 @@ pub(crate) struct CatalogWriter {
 
 #[derive(Debug)]
 struct Update {
-    op: u64,
+    /// `None` for a repair.
+    op: Option<u64>,
     segment: Catalog,
     append: bool,
 }
@@ -40,6 +41,25 @@ impl CatalogWriter {
 
     pub(super) fn bytes(&self) -> &[u8] {
         &self.durable.bytes
+    }
+
+    /// What both copies hold, unless an update is in progress.
+    pub(super) fn settled(&self) -> Option<&Catalog> {
+        self.queue.is_empty().then_some(&self.durable)
+    }
+
+    /// The bytes at the start of each area that hold the catalog.
+    pub(super) fn used(&self) -> u64 {
+        if self.durable.sequence == 0 { 0 } else { self.used as u64 }
+    }
+
+    /// Rewrites a [settled](Self::settled) catalog, beginning with the `damaged` copy.
+    pub(super) fn rewrite(&mut self, damaged: u64, ios: &mut InFlight) -> Option<Output> {
+        let sequence = self.durable.sequence.saturating_add(1);
+        let segment = Catalog { sequence, bytes: self.durable.bytes.clone() };
+        self.queue.push_back(Update { op: None, segment, append: false });
+        self.first = damaged;
+        self.write(damaged, ios)
     }
 
     pub(super) fn submit(
@@ -65,7 +85,7 @@ impl CatalogWriter {
         }
         let sequence = self.durable.sequence.saturating_add(self.queue.len() as u64 + 1);
         let segment = Catalog { sequence, bytes: bytes.to_vec() };
-        self.queue.push_back(Update { op, segment, append });
+        self.queue.push_back(Update { op: Some(op), segment, append });
         if self.queue.len() == 1 { self.write(self.first, ios) } else { None }
     }
 
@@ -98,14 +118,16 @@ impl CatalogWriter {
             self.used += segment.encoded_len();
             self.durable.sequence = segment.sequence;
             self.durable.bytes.extend(segment.bytes);
-            out.push(Output::AdminDone { op, result: Ok(()) });
+            if let Some(op) = op {
+                out.push(Output::AdminDone { op, result: Ok(()) });
+            }
         }
         out.extend(self.write(1 - copy, ios));
     }
 
     /// Fails the operations that have not been answered.
     pub(super) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
-        for Update { op, .. } in self.queue.drain(..) {
+        for op in self.queue.drain(..).filter_map(|update| update.op) {
             out.push(Output::AdminDone { op, result: Err(StoreError::PoolFailed { errno }) });
         }
     }

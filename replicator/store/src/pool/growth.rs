@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use types::{BLOCK, Buf};
+use types::{BLOCK, Buf, PoolId};
 
 use super::io::{InFlight, Io};
 use super::journal::Journal;
@@ -42,14 +42,21 @@ enum Stage {
 pub(crate) struct Growth {
     /// Bytes of a logical sector of the device.
     sector: usize,
+    /// The size of the device in bytes, as the label describes it.
+    labelled: u64,
     /// The front one is in progress.
     queue: VecDeque<GrowRequest>,
     stage: Stage,
 }
 
 impl Growth {
-    pub(crate) fn new(sector: u32) -> Self {
-        Self { sector: sector as usize, queue: VecDeque::new(), stage: Stage::Idle }
+    pub(crate) fn new(size: u64, sector: u32) -> Self {
+        Self { sector: sector as usize, labelled: size, queue: VecDeque::new(), stage: Stage::Idle }
+    }
+
+    /// The [blocks](label::blocks) of the label, unless the pool is growing.
+    pub(super) fn label(&self, pool: PoolId) -> Option<Vec<(u64, Buf)>> {
+        self.queue.is_empty().then(|| label::blocks(pool, self.labelled, self.sector))
     }
 
     pub(super) fn enqueue(&mut self, request: GrowRequest) {
@@ -77,6 +84,7 @@ impl Growth {
                 },
                 Stage::Superblocks(layout) if layout == *present => {
                     space.grow(layout, preallocated);
+                    self.labelled = size;
                     self.stage = Stage::WritingBackupLabel;
                     let [_, backup] = label::encode(journal.pool(), size, self.sector);
                     out.push(ios.write_durably(Io::Label, size - LABEL_BYTES as u64, backup));

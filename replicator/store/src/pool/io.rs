@@ -18,7 +18,7 @@ use crate::api::{IoId, IoResult, Output};
 use crate::error::StoreError;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{
-    FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex,
+    DISK_PROBES, FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex,
 };
 use crate::slab::{Key, Slab};
 
@@ -35,8 +35,6 @@ const SPACE_TIMEOUT: Duration = Duration::from_secs(300);
 /// An operation this old counts as a stall even if others complete. It is the kernel's timeout for
 /// a disk command.
 const HUNG_AFTER: Duration = Duration::from_secs(30);
-/// The disk counts as gone if this many blocks at its start are all unreadable.
-const PROBED_BLOCKS: u64 = 2;
 
 /// Whether `errno` means that the storage below the pool is full, rather than faulty.
 #[must_use]
@@ -139,6 +137,8 @@ pub(super) enum Io {
     },
     GrowthRead,
     Label,
+    ScrubRead,
+    ScrubWrite,
     Checkpoint,
     Superblock,
     Catalog {
@@ -154,7 +154,11 @@ impl Io {
     const fn is_read(&self) -> bool {
         matches!(
             self,
-            Self::Read(_) | Self::PageRead { .. } | Self::GrowthRead | Self::Probe { .. }
+            Self::Read(_)
+                | Self::PageRead { .. }
+                | Self::GrowthRead
+                | Self::ScrubRead
+                | Self::Probe { .. }
         )
     }
 }
@@ -171,10 +175,10 @@ pub(super) enum Outcome {
 #[derive(Clone, Copy, Debug)]
 enum Attempt {
     Original,
-    /// The operation failed with `errno`, and this block is being read to test the disk.
+    /// The operation failed with `errno`, and this one of [`DISK_PROBES`] is being read.
     Probe {
         errno: i32,
-        block: u64,
+        block: usize,
     },
     /// A durable write failed with `errno`, and is being repeated as a plain write.
     Plain {
@@ -237,7 +241,9 @@ impl InFlight {
                 self.last_write
             }))
         };
-        self.entries.iter().map(|(_, entry)| stall(entry)).max().unwrap_or_default()
+        // No request waits for the scrub, whose read of a bad sector may take a long time.
+        let awaited = self.entries.iter().filter(|(_, entry)| !matches!(entry.io, Io::ScrubRead));
+        awaited.map(|(_, entry)| stall(entry)).max().unwrap_or_default()
     }
 
     fn begin(&mut self, io: Io, write: Option<Write>) -> IoId {
@@ -304,13 +310,13 @@ impl InFlight {
     fn failed(&mut self, id: IoId, errno: i32, out: &mut Vec<Output>) -> Option<Outcome> {
         let now = self.now;
         let entry = self.entries.get_mut(Key(id.0))?;
-        let mut probe = |errno, block| {
-            out.push(Output::Read { id, offset: block * BLOCK, len: BLOCK as u32 });
+        let mut probe = |errno, block: usize| {
+            out.push(Output::Read { id, offset: DISK_PROBES[block], len: BLOCK as u32 });
             Attempt::Probe { errno, block }
         };
         let full = is_out_of_space(errno);
         match (&entry.io, entry.attempt, &entry.write) {
-            (_, Attempt::Probe { errno, block }, _) if block + 1 < PROBED_BLOCKS => {
+            (_, Attempt::Probe { errno, block }, _) if block + 1 < DISK_PROBES.len() => {
                 entry.attempt = probe(errno, block + 1)
             }
             (_, Attempt::Probe { errno, .. }, _) => return Some(Outcome::Fatal(errno)),

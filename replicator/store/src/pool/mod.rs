@@ -2,9 +2,9 @@
 //!
 //! [`Pool`] coordinates its parts, each with its own state: the [`journal`] (state, log,
 //! checkpoints), [`space`] (allocation), [`checksums`] (the checksum table), [`write_out`] (writing
-//! that table to disk), [`redirected`] (redirected blocks in flight), [`reads`], [`growth`] and
-//! [`sync`]. Each method updates all affected parts together, so that, for example, data is never
-//! written without updating its checksums and an extent is never reused during a read.
+//! that table to disk), [`redirected`] (redirected blocks in flight), [`reads`], [`growth`],
+//! [`scrub`] and [`sync`]. Each method updates all affected parts together, so that, for example,
+//! data is never written without updating its checksums and an extent is never reused during a read.
 //!
 //! The pool knows nothing about sessions and never calls into the service layer. It sees a request
 //! only as a [`Key`], which it returns when the request can continue. A *span* is a pool offset and
@@ -24,6 +24,7 @@ mod journal;
 mod pacing;
 mod reads;
 mod redirected;
+mod scrub;
 mod space;
 mod sync;
 mod unverified;
@@ -41,11 +42,12 @@ pub(crate) use self::completion::{Completion, Verdict};
 pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
 pub(crate) use self::io::{EIO, FamilyExtent, ReadMode};
-use self::io::{InFlight, Io, Outcome, Purpose};
+use self::io::{InFlight, Io, Outcome, PageRead, Purpose};
 use self::journal::Wake;
-pub(crate) use self::journal::{Areas, Journal, RecordSeq, Waiter};
+pub(crate) use self::journal::{Areas, Journal, RecordSeq, StoredBody, Waiter};
 use self::reads::Reads;
 use self::redirected::RedirectedBlocks;
+use self::scrub::Scrub;
 use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
 use self::sync::{SyncWake, Syncs};
@@ -82,6 +84,7 @@ pub(crate) struct Pool {
     catalog: CatalogWriter,
     reads: Reads,
     growth: Growth,
+    scrub: Scrub,
     ios: InFlight,
     /// See [`CLEANUP_WORK`].
     cleanup_work: usize,
@@ -118,6 +121,7 @@ impl Pool {
             redirected: RedirectedBlocks::new(state.layout().max_unconfirmed()),
             journal,
             growth,
+            scrub: Scrub::default(),
             reads: Reads::default(),
             checksums,
             unverified,
@@ -494,6 +498,9 @@ impl Pool {
                 None
             }
             Io::PageRead { page, part } => {
+                if matches!(&part, PageRead::Second(first) if first.is_some() != buf.is_some()) {
+                    self.repair_page(page, u32::from(buf.is_none()), out);
+                }
                 match self.checksums.page_read(page, part, buf, &mut self.ios) {
                     Some(next) => out.push(next),
                     None => self.reads.page_arrived(page),
@@ -502,6 +509,10 @@ impl Pool {
             }
             Io::GrowthRead | Io::Label => {
                 self.growth.io_ended(done.map(|()| buf), &mut self.journal, &mut self.ios, out);
+                None
+            }
+            Io::ScrubRead => {
+                self.scrub_read_ended(buf.as_ref().map(Buf::as_slice), out);
                 None
             }
             Io::MergeWrite { extent, to } => {
@@ -523,7 +534,11 @@ impl Pool {
             Io::Zero { first, count } => {
                 self.space.zero_ended(first, count, done, self.now, out);
             }
-            Io::Probe { op } => out.push(Output::AdminDone { op, result: Ok(()) }),
+            Io::Probe { op } => {
+                self.scrub.probe_ended(done.is_ok());
+                out.push(Output::AdminDone { op, result: Ok(()) });
+            }
+            Io::ScrubWrite => self.scrub_write_ended(),
             Io::Sync => {
                 self.syncs.end();
                 self.journal.sync_ended();
@@ -575,6 +590,7 @@ impl Pool {
     pub(crate) fn abandon(&mut self, errno: i32, out: &mut Vec<Output>) {
         self.catalog.abandon(errno, out);
         self.growth.abandon(errno, out);
+        self.scrub.abandon(errno, out);
         self.journal.abandon(errno, out);
         self.ios.abandon(errno, out);
     }
@@ -594,14 +610,18 @@ impl Pool {
         self.ios.read(Io::Probe { op }, (0, BLOCK))
     }
 
-    /// Makes freed and added extents available, releases memory, and ends waits for a catch-up.
+    /// Makes freed and added extents available, releases memory, continues a scrub, and ends waits
+    /// for a catch-up.
     #[inline]
     pub(crate) fn reclaim(&mut self, out: &mut Vec<Output>) {
         if self.state().needs_cleanup() {
             self.clean_up(out);
         }
         self.space.reclaim(self.now, out);
-        self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
+        if !self.scrub.is_at_label() {
+            self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
+        }
+        self.pump_scrub(out);
         self.checksums.evict();
         self.write_out.update_catch_ups(&self.checksums, self.now);
     }

@@ -34,8 +34,8 @@ pub(super) struct Syncs {
     started: u64,
     running: bool,
     replicas: BTreeMap<ReplicaIndex, Writes>,
-    /// A predicted flush will need the next sync.
-    predicted: bool,
+    /// The next sync is wanted, although nothing waits for it yet.
+    wanted: bool,
     /// Waiters for the next sync.
     next: Vec<SyncWake>,
     /// Waiters for the most recently started sync.
@@ -60,7 +60,7 @@ impl Syncs {
     pub(super) fn write_finished(&mut self, index: ReplicaIndex) {
         if let Some(writes) = self.replicas.get_mut(&index) {
             writes.needed = self.started + 1;
-            self.predicted |= writes.flush_predictor.written();
+            self.wanted |= writes.flush_predictor.written();
         }
     }
 
@@ -95,14 +95,19 @@ impl Syncs {
         self.next.push(wake);
     }
 
-    /// Returns whether a sync should start now: none is running, and there is a waiter, a predicted
-    /// flush, or `requested` is set.
+    /// Asks for a sync that starts after this call, without waiting for it.
+    pub(super) fn want(&mut self) {
+        self.wanted = true;
+    }
+
+    /// Returns whether a sync should start now: none is running, and one is awaited, wanted or
+    /// `requested`.
     pub(super) fn try_begin(&mut self, requested: bool) -> bool {
-        if self.running || (self.next.is_empty() && !requested && !self.predicted) {
+        if self.running || (self.next.is_empty() && !requested && !self.wanted) {
             return false;
         }
         self.running = true;
-        self.predicted = false;
+        self.wanted = false;
         self.started += 1;
         self.current.extend(self.next.drain(..));
         true

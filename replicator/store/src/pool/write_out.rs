@@ -1,12 +1,15 @@
 //! Checksum write-out: writes modified checksum pages, in batches.
 //!
 //! ```text
-//! load the pages ──▶ write one copy of each ──▶ sync ──▶ write the other copy
+//! load the pages ──▶ write one copy of each ──▶ sync ──▶ write the other copy ──▶ sync
 //! ```
 //!
 //! A torn write therefore leaves the previous version intact, and one lost write or one bad block
 //! does not lose a page. Only one batch runs at a time, so when a batch begins, every change is
 //! either durable or still listed as modified. Jobs take turns, one batch each.
+//!
+//! No request waits for the last sync, and the next batch's sync can replace it. Without it, an idle
+//! pool could depend on the first copies alone for as long as its disk caches the others.
 
 use std::collections::VecDeque;
 
@@ -64,6 +67,8 @@ pub(super) struct WriteOut {
     loading: VecDeque<u32>,
     /// Page, pool offset and data of the second copies.
     behind: VecDeque<(u32, u64, Buf)>,
+    /// Second copies have been issued since the last sync was asked for.
+    has_unsynced: bool,
     writes: usize,
     /// Writes that wait for memory.
     throttled: Vec<Key>,
@@ -160,13 +165,17 @@ impl WriteOut {
                 && let Some((page, offset, data)) = self.behind.pop_front()
             {
                 self.writes += 1;
+                self.has_unsynced = true;
                 out.push(ios.write(Io::PageWrite { page }, offset, data));
             }
             // A new version of a page must not overtake the second copy of its previous version.
-            if self.writes == 0
-                && let Some(done) = self.begin_batch(replica, checksums, syncs)
-            {
-                return Some(done);
+            if self.writes == 0 {
+                if let Some(done) = self.begin_batch(replica, checksums, syncs) {
+                    return Some(done);
+                }
+                if std::mem::take(&mut self.has_unsynced) && matches!(self.stage, Stage::Done) {
+                    syncs.want();
+                }
             }
         }
         if matches!(self.stage, Stage::Writing) {

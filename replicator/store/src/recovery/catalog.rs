@@ -16,26 +16,36 @@ pub(super) struct Copies {
     used: usize,
     /// Whether both hold the newest catalog and nothing else.
     pub(super) clean: bool,
+    /// Whether a block is unreadable, or only one area holds a catalog.
+    pub(super) damaged: bool,
 }
 
 pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
     let mut used = 0;
+    let mut damaged = false;
     let copies = [0, 1].map(|copy| {
-        let (area, _) = disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes());
+        let (area, unreadable) =
+            disk::read_blocks(disk, layout.catalog(copy), layout.catalog_bytes());
+        damaged |= !unreadable.is_empty();
         let last =
             area.as_slice().chunks(BLOCK as usize).rposition(|block| !types::is_zeros(block));
         used = used.max(last.map_or(0, |last| (last + 1) * BLOCK as usize));
         Catalog::decode_all(area.as_slice())
     });
     let clean = copies[0] == copies[1] && used <= copies[0].as_ref().map_or(0, |(_, end)| *end);
+    damaged |= copies[0].is_some() != copies[1].is_some();
     let intact = (0..).zip(copies).filter_map(|(copy, catalog)| Some((copy, catalog?.0)));
-    Copies { newest: intact.max_by_key(|(_, catalog)| catalog.sequence), used, clean }
+    Copies { newest: intact.max_by_key(|(_, catalog)| catalog.sequence), used, clean, damaged }
 }
 
-/// Reads the catalog, and completes an interrupted update or repairs a damaged copy. The disk must
-/// have been synced, so that the copy which this relies on is durable.
-pub(super) fn recover(disk: &mut dyn PoolDisk, layout: Layout) -> Result<CatalogWriter, OpenError> {
-    let Copies { newest, used, clean } = read(disk, &layout);
+/// Completes an interrupted update of the catalog, or repairs a damaged copy. The disk must have been
+/// synced, so that the copy which this relies on is durable.
+pub(super) fn recover(
+    disk: &mut dyn PoolDisk,
+    layout: Layout,
+    copies: Copies,
+) -> Result<CatalogWriter, OpenError> {
+    let Copies { newest, used, clean, .. } = copies;
     let Some((intact, catalog)) = newest else {
         return Ok(CatalogWriter::new(layout, Catalog::default(), 0, used));
     };

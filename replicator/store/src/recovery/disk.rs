@@ -3,7 +3,10 @@
 use types::{BLOCK, Buf, BufMut};
 
 use crate::error::OpenError;
-use crate::format::layout::PARTITION_START;
+use crate::format::layout::DISK_PROBES;
+
+/// Blocks read at once by recovery.
+pub(super) const SCAN: u64 = 256;
 
 /// A pool's device. Errors are positive errno values; a short transfer is an error. Offsets and
 /// lengths are multiples of 4096.
@@ -62,8 +65,32 @@ pub(super) fn read_blocks(
     (all, unreadable)
 }
 
-/// Reads one block, and returns `None` if that fails twice. Returns an error if the superblock is
-/// unreadable too, because then the whole disk is unavailable and the block may be intact.
+/// Fails if the whole disk is unavailable. A block that could not be read may then be intact.
+fn probe(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
+    let mut result = Ok(());
+    for offset in DISK_PROBES {
+        result = read(disk, offset, BLOCK).map(drop);
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
+/// Like [`read_blocks`], but fails if the whole disk is unavailable.
+pub(super) fn read_metadata(
+    disk: &mut dyn PoolDisk,
+    offset: u64,
+    len: u64,
+) -> Result<(BufMut, Vec<(u64, i32)>), OpenError> {
+    let (all, unreadable) = read_blocks(disk, offset, len);
+    if !unreadable.is_empty() {
+        probe(disk)?;
+    }
+    Ok((all, unreadable))
+}
+
+/// Reads one block, and returns `None` if that fails twice. Fails if the whole disk is unavailable.
 pub(super) fn read_with_retry(
     disk: &mut dyn PoolDisk,
     offset: u64,
@@ -72,7 +99,7 @@ pub(super) fn read_with_retry(
         if let Ok(block) = read(disk, offset, BLOCK) {
             return Ok(Some(block));
         }
-        read(disk, PARTITION_START, BLOCK)?;
+        probe(disk)?;
     }
     Ok(None)
 }

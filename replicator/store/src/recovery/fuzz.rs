@@ -9,6 +9,8 @@ use types::{
     PoolId, ReplicaId, SnapshotId, VolumeId, crc32c,
 };
 
+use super::checkpoint::{Source, load};
+use super::damage::Damage;
 use super::disk::PoolDisk;
 use super::replay;
 use crate::format::block::checksum_block;
@@ -21,6 +23,7 @@ use crate::format::layout::{
 };
 use crate::format::record::{self, Change};
 use crate::format::redirect::Fingerprint;
+use crate::format::redundancy::{AreaFormat, LogArea};
 use crate::format::superblock::{self, Found, Superblock};
 use crate::format::{checkpoint, checksum_page, log_block};
 use crate::pool::Areas;
@@ -64,6 +67,10 @@ impl PoolDisk for Bytes<'_> {
 
 fn layout() -> Layout {
     Layout::new(MIN_POOL, 64 << 10).unwrap()
+}
+
+fn source(format: AreaFormat) -> Source {
+    Source { layout: layout(), area: Area(0), generation: GENERATION, format }
 }
 
 const REDIRECTED: LogicalBlock = LogicalBlock { logical: LogicalExtent(7), within: 3 };
@@ -279,8 +286,9 @@ fn log_blocks() {
             let blocks = cell.borrow();
             let mut disk = Bytes { at: layout.log(Area(0), 0), bytes: &blocks };
             let mut state = PoolState::new(layout);
-            let next = replay::log(&mut disk, &layout, Area(0), GENERATION, FIRST, &mut state);
-            next.is_ok_and(|(next, _)| next > FIRST)
+            let source = source(AreaFormat::Plain);
+            let log = replay::log(&mut disk, &source, FIRST, &mut state, &mut Damage::default());
+            log.is_ok_and(|log| log.next > FIRST)
         },
     });
 }
@@ -290,7 +298,9 @@ fn checkpoints() {
     let layout = layout();
     // An input is a body without its padding. It gets a valid header.
     let corpus = [1, 5, 8, 11, 13, 15].map(|count| {
-        let mut writer = Areas::default().begin(&state(count), Area(0), GENERATION, FIRST);
+        let format = AreaFormat::Plain;
+        let log = LogArea { area: Area(0), generation: GENERATION, format, first: FIRST };
+        let mut writer = Areas::default().begin(&state(count), log);
         let body = writer.next_write(BLOCK).unwrap().1;
         body.as_slice()[..=body.as_slice().iter().rposition(|byte| *byte != 0).unwrap()].to_vec()
     });
@@ -306,7 +316,7 @@ fn checkpoints() {
             let header = checkpoint::Checkpoint { first_lsn: FIRST, body: encoder.body() };
             let image = [header.encode(GENERATION).as_slice(), body.as_slice()].concat();
             let mut disk = Bytes { at: layout.area(Area(0)), bytes: &image };
-            replay::checkpoint(&mut disk, &layout, Area(0), GENERATION).is_ok()
+            load(&mut disk, &source(AreaFormat::Redundant), &mut Damage::default()).is_ok()
         },
     });
 }

@@ -3,9 +3,11 @@
 //!
 //! Opening always writes a checkpoint with a new generation to the other area, and makes that area
 //! active. Log blocks beyond the point where replay stopped can therefore never become valid later,
-//! and the log starts empty.
+//! and the log starts empty. If the old area had a damaged block, it is rewritten too.
 
 mod catalog;
+mod checkpoint;
+mod damage;
 mod disk;
 #[cfg(test)]
 mod fuzz;
@@ -21,10 +23,12 @@ pub use self::disk::PoolDisk;
 pub use self::offline::{Chunk, Image, OfflinePool, OfflineReplica, PoolSummary};
 use self::replay::Replayed;
 use self::survey::{Survey, survey};
+use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::label;
 use crate::format::layout::{Area, Generation, Layout, Lsn, PARTITION_START, PROBED};
 use crate::format::lost::MarkerSecret;
+use crate::format::redundancy::AreaFormat;
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::pool::{Areas, ChecksumTable, Growth, Journal, Pool, Unverified};
 use crate::state::{PoolState, Released};
@@ -140,7 +144,8 @@ fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
     // Old data must not be taken for a superblock later.
     let searched = Layout::superblock_candidates(size).chain([2 * PARTITION_START]);
     rest.extend(searched.filter(|offset| !superblocks.contains(offset)).map(block));
-    let checkpoints = [0, 1].map(|area| block(layout.area(Area(area))));
+    let headers = [0, 1].map(|area| AreaFormat::Redundant.headers(layout, Area(area))).concat();
+    let checkpoints: Vec<_> = headers.into_iter().map(block).collect();
     let zeros = Buf::zeroed(1 << 20);
     for stage in [&checkpoints[..], &rest, &superblocks.map(block)] {
         for range in stage {
@@ -162,7 +167,7 @@ fn activate(
     areas: &mut Areas,
     first: Lsn,
 ) -> Result<(), OpenError> {
-    let mut writer = areas.begin(state, superblock.area, superblock.generation, first);
+    let mut writer = areas.begin(state, superblock.log_area(first));
     while let Some((offset, data)) = writer.next_write(types::MAX_IO) {
         disk::write(disk, offset, &data)?;
     }
@@ -205,13 +210,15 @@ fn write_label(disk: &mut dyn PoolDisk, pool: PoolId) -> Result<(), OpenError> {
     let size = disk.size();
     let [primary, backup] = label::encode(pool, size, disk.sector_size() as usize);
     disk::write(disk, size - backup.len() as u64, &backup)?;
+    // A power cut must not tear both tables.
+    disk::sync(disk)?;
     disk::write(disk, 0, &primary)?;
     disk::sync(disk)
 }
 
 /// Opens the pool on `disk`.
 pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Pool, OpenError> {
-    let Survey { mut superblock, stale, needs_label, .. } = survey(disk)?.writable()?;
+    let Survey { mut superblock, stale, needs_label, damaged, .. } = survey(disk)?.writable()?;
     if superblock.cluster != options.cluster {
         let found = superblock.cluster;
         let expected = options.cluster;
@@ -225,7 +232,8 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     if disk.size() < layout.size {
         return Err(OpenError::TooSmall { size: disk.size(), needed: layout.size });
     }
-    let Replayed { mut state, next, body, records } = replay::state(disk, &superblock)?;
+    let Replayed { mut state, body, log, mut damage } = replay::state(disk, &superblock)?;
+    let next = log.next;
     // Nothing has been written so far. A killed predecessor may have left a superblock in the disk's
     // cache, and no two of them may be torn at once.
     disk::sync(disk)?;
@@ -244,27 +252,38 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
 
     let shutdown = std::mem::replace(&mut superblock.shutdown, Shutdown::Unclean);
     // Both areas must be able to take further records, because an image cannot be written during a sweep
-    // without a long pause. If no records lead from the old checkpoint to the state, it is replaced too.
+    // without a long pause. The old checkpoint is replaced too if no records lead from it to the state,
+    // or if its area is damaged.
     match confirmations {
-        Some(confirmations) => {
-            areas.recovered(superblock.area, body, [records, confirmations].concat())
+        Some(confirmations) if damage.is_empty() => {
+            areas.recovered(superblock.area, body, [log.records, confirmations].concat())
         }
-        None => switch_area(disk, &mut superblock, &state, &mut areas, next)?,
+        _ => {
+            switch_area(disk, &mut superblock, &state, &mut areas, next)?;
+            damage.erase(disk);
+        }
     }
     switch_area(disk, &mut superblock, &state, &mut areas, next)?;
     let checksums =
         ChecksumTable::new(&Superblock { shutdown, ..superblock }, &state, options.checksum_cache);
     let unverified = Unverified::new(&state, shutdown);
-    let catalog = catalog::recover(disk, layout)?;
-    Ok(Pool::new(
+    let catalogs = catalog::read(disk, &layout);
+    damage.parts.extend(damaged);
+    if catalogs.damaged {
+        damage.parts.insert(MetadataPart::Catalog);
+    }
+    let catalog = catalog::recover(disk, layout, catalogs)?;
+    let mut pool = Pool::new(
         Journal::new(superblock, state, areas, next),
-        Growth::new(disk.sector_size()),
+        Growth::new(disk.size(), disk.sector_size()),
         checksums,
         unverified,
         catalog,
         options.boot,
         options.preallocated,
-    ))
+    );
+    pool.report_later(damage.events());
+    Ok(pool)
 }
 
 /// Reads the cluster id and the pool id from the superblock. Never writes.

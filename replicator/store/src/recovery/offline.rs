@@ -7,6 +7,7 @@ use types::{BLOCK, Buf, BufMut, ClusterId, Epoch, PoolId, ReplicaId, SnapshotId,
 use super::disk::{self, PoolDisk};
 use super::survey::{Survey, survey};
 use super::{catalog, replay, scavenge};
+use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
 use crate::format::lost::{MarkerSecret, is_lost};
@@ -70,7 +71,7 @@ pub struct PoolSummary {
     /// Damage to the metadata. If there is any, replicas may be missing or lack changes.
     pub damage: Vec<OpenError>,
     /// The redundant parts that are damaged or outdated. No data depends on them.
-    pub degraded: Vec<&'static str>,
+    pub degraded: Vec<MetadataPart>,
 }
 
 /// A replica of an [`OfflinePool`].
@@ -129,14 +130,19 @@ impl<'a> OfflinePool<'a> {
     /// The device has no usable superblock.
     pub fn open(disk: &'a mut dyn PoolDisk) -> Result<Self, OpenError> {
         let mut disk = ReadOnly { disk, written: BTreeMap::new() };
-        let Survey { superblock, stale, needs_label, overwritten } = survey(&mut disk)?;
+        let Survey { superblock, stale, needs_label, overwritten, .. } = survey(&mut disk)?;
         let Superblock { cluster, pool, secret, layout, .. } = superblock;
         let mut damage = Vec::new();
+        let mut degraded = Vec::new();
         if disk.size() < layout.size {
             damage.push(OpenError::TooSmall { size: disk.size(), needed: layout.size });
         }
         let (mut state, contested) = match replay::state(&mut disk, &superblock) {
-            Ok(replayed) => (replayed.state, BTreeSet::new()),
+            Ok(replayed) => {
+                degraded.extend(replayed.damage.parts);
+                damage.extend(replayed.damage.unreadable_end);
+                (replayed.state, BTreeSet::new())
+            }
             Err(error) => {
                 damage.push(error);
                 scavenge::scavenge(&mut disk, &superblock)
@@ -146,15 +152,14 @@ impl<'a> OfflinePool<'a> {
             damage.push(error);
         }
         let copies = catalog::read(&mut disk, &layout);
-        let mut degraded = Vec::new();
         if needs_label {
-            degraded.push("the partition table");
+            degraded.push(MetadataPart::Label);
         }
         if !stale.is_empty() {
-            degraded.push("a superblock");
+            degraded.push(MetadataPart::Superblock);
         }
         if !copies.clean {
-            degraded.push("a catalog area");
+            degraded.push(MetadataPart::Catalog);
         }
         let summary = PoolSummary {
             cluster,

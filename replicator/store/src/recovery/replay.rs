@@ -2,26 +2,35 @@
 
 use types::{BLOCK, BufMut};
 
-use super::disk::{self, PoolDisk};
+use super::checkpoint::{self, Loaded, Source};
+use super::damage::Damage;
+use super::disk::{self, PoolDisk, SCAN};
+use crate::api::MetadataPart;
 use crate::error::OpenError;
-use crate::format::checkpoint::{Body, Checkpoint};
-use crate::format::layout::{Area, Generation, Layout, Lsn};
+use crate::format::layout::Lsn;
 use crate::format::lost::{MarkerSecret, mark_lost, was_lost_at};
-use crate::format::superblock::Superblock;
+use crate::format::superblock::{Shutdown, Superblock};
 use crate::format::{log_block, record};
+use crate::pool::StoredBody;
 use crate::state::{Contradiction, PoolState, Released};
-
-/// Blocks read at once by recovery.
-const SCAN: u64 = 256;
 
 /// The content of a metadata area.
 pub(super) struct Replayed {
     pub(super) state: PoolState,
+    pub(super) body: StoredBody,
+    pub(super) log: ReplayedLog,
+    pub(super) damage: Damage,
+}
+
+pub(super) struct ReplayedLog {
     /// The LSN after the last valid log block.
     pub(super) next: Lsn,
-    pub(super) body: Body,
-    /// The encoded records of the log.
+    /// The encoded records.
     pub(super) records: Vec<u8>,
+    /// The last LSN that a later block shows to have been durable.
+    durable: Lsn,
+    /// The blocks of which only one copy is valid, with the pool offset of the other.
+    single: Vec<(Lsn, u64)>,
 }
 
 /// Reads the active area.
@@ -30,80 +39,142 @@ pub(super) fn state(
     superblock: &Superblock,
 ) -> Result<Replayed, OpenError> {
     let Superblock { layout, area, generation, .. } = *superblock;
-    let (mut state, Checkpoint { first_lsn, body }) = checkpoint(disk, &layout, area, generation)?;
-    let (next, records) = log(disk, &layout, area, generation, first_lsn, &mut state)?;
-    Ok(Replayed { state, next, body, records })
-}
-
-/// Reads the checkpoint of `area`.
-pub(super) fn checkpoint(
-    disk: &mut dyn PoolDisk,
-    layout: &Layout,
-    area: Area,
-    generation: Generation,
-) -> Result<(PoolState, Checkpoint), OpenError> {
-    let start = layout.area(area);
-    let header = disk::read(disk, start, BLOCK)?;
-    let checkpoint = Checkpoint::decode(header.as_slice(), layout, generation)?;
-    let read = |rest: std::ops::Range<u64>| {
-        let (offset, contiguous) = layout.body(area, rest.start);
-        disk::read(disk, offset, (rest.end - rest.start).min(contiguous).min(SCAN * BLOCK))
-    };
-    let mut state = PoolState::new(*layout);
-    checkpoint.entries(read, |index, entry| {
-        state.restore(index, entry).map_err(|Contradiction(what)| what)
-    })?;
-    if !state.families().all(|(_, family)| family.is_complete()) {
-        let reason = "a redirect extent is neither mapped nor a base".to_owned();
-        return Err(OpenError::CheckpointCorrupt { reason });
+    let source = Source { layout, area, generation, format: superblock.area_format() };
+    let mut damage = Damage::default();
+    let Loaded { mut state, checkpoint, parity } = checkpoint::load(disk, &source, &mut damage)?;
+    let log = log(disk, &source, checkpoint.first_lsn, &mut state, &mut damage)?;
+    for &(lsn, offset) in &log.single {
+        // Otherwise a crash may have interrupted the write, which is no damage.
+        if lsn <= log.durable || superblock.shutdown != Shutdown::Unclean {
+            damage.add(MetadataPart::Log, offset);
+        }
     }
-    Ok((state, checkpoint))
+    Ok(Replayed { state, body: StoredBody { body: checkpoint.body, parity }, log, damage })
 }
 
-/// Applies the log of `area` to `state`. Returns the LSN after the last valid block, and the records.
+/// One copy of a log block.
+struct LogCopy {
+    offset: u64,
+    content: Content,
+}
+
+enum Content {
+    /// With the last LSN that was durable when the block was built.
+    Valid {
+        durable: Lsn,
+        records: Vec<u8>,
+    },
+    /// Unused, torn or corrupt.
+    Invalid,
+    Unreadable {
+        errno: i32,
+    },
+}
+
+impl Content {
+    fn decode(block: &[u8], source: &Source, lsn: Lsn) -> Self {
+        match log_block::decode(block, source.generation) {
+            Some((found, durable, records)) if found == lsn => {
+                Self::Valid { durable, records: records.to_vec() }
+            }
+            _ => Self::Invalid,
+        }
+    }
+}
+
+/// Reads all copies of all blocks of a log, in their order on the disk.
+fn read_log(
+    disk: &mut dyn PoolDisk,
+    source: &Source,
+    first: Lsn,
+) -> Result<Vec<LogCopy>, OpenError> {
+    let Source { layout, area, format, .. } = source;
+    let start = format.log(layout, *area, 0);
+    let end = format.log(layout, *area, format.log_capacity(layout));
+    let mut copies = Vec::new();
+    for from in (start..end).step_by((SCAN * BLOCK) as usize) {
+        let (part, unreadable) = disk::read_metadata(disk, from, (end - from).min(SCAN * BLOCK))?;
+        for (nth, block) in (0..).zip(part.as_slice().chunks_exact(BLOCK as usize)) {
+            let offset = from + nth * BLOCK;
+            let lsn = Lsn(first.0 + (offset - start) / format.log_stride());
+            let content = match unreadable.iter().find(|(bad, _)| *bad == nth) {
+                Some(&(_, errno)) => Content::Unreadable { errno },
+                None => Content::decode(block, source, lsn),
+            };
+            copies.push(LogCopy { offset, content });
+        }
+    }
+    Ok(copies)
+}
+
+/// The first valid copy's durable LSN and records.
+fn valid(copies: &[LogCopy]) -> Option<(Lsn, &[u8])> {
+    copies.iter().find_map(|copy| match &copy.content {
+        Content::Valid { durable, records } => Some((*durable, records.as_slice())),
+        Content::Invalid | Content::Unreadable { .. } => None,
+    })
+}
+
+/// Gives the unreadable copies of the block `lsn` another chance, because the log would end there.
+/// Returns an error to report if all copies are unreadable.
+fn retry(
+    disk: &mut dyn PoolDisk,
+    source: &Source,
+    lsn: Lsn,
+    copies: &mut [LogCopy],
+) -> Result<Option<OpenError>, OpenError> {
+    let mut errors = Vec::new();
+    for LogCopy { offset, content } in copies.iter_mut() {
+        let Content::Unreadable { errno } = *content else { continue };
+        match disk::read_with_retry(disk, *offset)? {
+            Some(block) => *content = Content::decode(block.as_slice(), source, lsn),
+            None => errors.push(OpenError::MetadataUnreadable { errno, offset: *offset }),
+        }
+    }
+    Ok(if errors.len() == copies.len() { errors.pop() } else { None })
+}
+
+/// Applies the log of an area to `state`. The log ends at the first block without a valid copy,
+/// unless a later block shows that this one was durable, which is an error.
 pub(super) fn log(
     disk: &mut dyn PoolDisk,
-    layout: &Layout,
-    area: Area,
-    generation: Generation,
+    source: &Source,
     first: Lsn,
     state: &mut PoolState,
-) -> Result<(Lsn, Vec<u8>), OpenError> {
-    let mut next = first;
-    let mut replayed = Vec::new();
-    let mut ended = false;
-    let mut buf = BufMut::zeroed(0);
-    let mut unreadable = Vec::new();
-    for index in 0..layout.log_blocks() {
-        let within = index % SCAN;
-        if within == 0 {
-            let count = SCAN.min(layout.log_blocks() - index);
-            (buf, unreadable) = disk::read_blocks(disk, layout.log(area, index), count * BLOCK);
+    damage: &mut Damage,
+) -> Result<ReplayedLog, OpenError> {
+    let mut log =
+        ReplayedLog { next: first, records: Vec::new(), durable: Lsn(0), single: Vec::new() };
+    let mut all = read_log(disk, source, first)?;
+    let copies_per_block = (source.format.log_stride() / BLOCK) as usize;
+    for (index, copies) in (0..).zip(all.chunks_exact_mut(copies_per_block)) {
+        let lsn = Lsn(first.0 + index);
+        let has_ended = lsn != log.next;
+        if !has_ended && valid(copies).is_none() {
+            damage.unreadable_end = retry(disk, source, lsn, copies)?;
         }
-        // An unreadable block may have been durable, so it is fatal unless it lies beyond the end
-        // of the log.
-        if !ended && let Some((_, errno)) = unreadable.iter().find(|(block, _)| *block == within) {
-            return Err(OpenError::Io { errno: *errno, offset: layout.log(area, index) });
+        let found = valid(copies);
+        for copy in copies.iter() {
+            match copy.content {
+                Content::Unreadable { .. } => damage.add(MetadataPart::Log, copy.offset),
+                Content::Invalid if found.is_some() => log.single.push((lsn, copy.offset)),
+                Content::Invalid | Content::Valid { .. } => {}
+            }
         }
-        let at = (within * BLOCK) as usize;
-        let block = &buf.as_slice()[at..at + BLOCK as usize];
-        let found =
-            log_block::decode(block, generation).filter(|(lsn, ..)| lsn.0 == first.0 + index);
-        match found {
-            Some((_, durable, _)) if ended && durable >= next => {
-                let reason = format!("it is invalid, but block {index} shows that it was durable");
-                return Err(OpenError::LogCorrupt { block: next.0 - first.0, reason });
-            }
-            Some((_, _, records)) if !ended => {
-                replay_block(records, state)
-                    .map_err(|reason| OpenError::LogCorrupt { block: index, reason })?;
-                replayed.extend_from_slice(records);
-                next = Lsn(next.0 + 1);
-            }
-            _ => ended = true,
+        let Some((durable, records)) = found else { continue };
+        log.durable = log.durable.max(durable);
+        if !has_ended {
+            replay_block(records, state)
+                .map_err(|reason| OpenError::LogCorrupt { block: index, reason })?;
+            log.records.extend_from_slice(records);
+            log.next.0 += 1;
+        } else if durable >= log.next {
+            let reason = format!("it is invalid, but block {index} shows that it was durable");
+            let corrupt = OpenError::LogCorrupt { block: log.next.0 - first.0, reason };
+            return Err(damage.unreadable_end.take().unwrap_or(corrupt));
         }
     }
-    Ok((next, replayed))
+    Ok(log)
 }
 
 /// Resolves the redirected blocks whose record may have reached the disk before their data. A block

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{BLOCK, Incarnation, REGION, ReplicaId, VolumeId};
 
+use super::checkpoint::{self, Source};
+use super::damage::Damage;
 use super::disk::{self, PoolDisk};
-use super::replay;
 use crate::format::layout::{Generation, Lsn, PhysicalExtent, ReplicaIndex};
 use crate::format::log_block;
 use crate::format::record::{self, Change};
@@ -38,9 +39,11 @@ pub(super) fn scavenge(
                 durable = durable.max(known);
             }
         }
-        if let Ok((found, checkpoint)) = replay::checkpoint(disk, &layout, area, generation) {
-            state = found;
-            next = checkpoint.first_lsn;
+        // The previous area may still be plain. Its redundancy then merely seems to be damaged.
+        let source = Source { layout, area, generation, format: superblock.area_format() };
+        if let Ok(loaded) = checkpoint::load(disk, &source, &mut Damage::default()) {
+            state = loaded.state;
+            next = loaded.checkpoint.first_lsn;
             break;
         }
     }

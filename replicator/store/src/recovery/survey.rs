@@ -8,6 +8,7 @@ use types::plant::{Bug, planted};
 use types::{BLOCK, BufMut, is_zeros};
 
 use super::disk::{self, PoolDisk};
+use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::geometry::MIN_POOL;
 use crate::format::label::{self, LABEL_BYTES};
@@ -25,6 +26,8 @@ pub(super) struct Survey {
     pub(super) needs_label: bool,
     /// Describes other data that has been written over the pool.
     pub(super) overwritten: Option<String>,
+    /// The parts that are unreadable or corrupt, rather than outdated.
+    pub(super) damaged: Vec<MetadataPart>,
 }
 
 impl Survey {
@@ -79,8 +82,8 @@ pub(super) fn survey(disk: &mut dyn PoolDisk) -> Result<Survey, OpenError> {
     if size < 3 * PARTITION_START {
         return Err(OpenError::TooSmall { size, needed: MIN_POOL });
     }
-    let (start, readable) = probe(disk, 0);
-    let start = start.as_slice();
+    let (mut probed, readable) = probe(disk, 0);
+    let start = probed.as_slice();
     let found = search(disk);
     if !matches!(found, Ok(Some(_)))
         && let Found::Valid(found) = Superblock::decode(&start[..BLOCK as usize])?
@@ -100,20 +103,38 @@ pub(super) fn survey(disk: &mut dyn PoolDisk) -> Result<Survey, OpenError> {
                 .map_or(OpenError::Blank, |found| OpenError::Foreign { found })
         });
     };
-    let (superblock, stale) = newest(disk, any)?;
+    let Superblocks { newest: superblock, stale, is_one_damaged } = superblocks(disk, any)?;
 
     let sector = disk.sector_size() as usize;
     let [primary, backup] = label::encode(superblock.pool, size, sector);
-    let (end, _) = probe(disk, size - PROBED);
-    let has_backup = end.as_slice().ends_with(backup.as_slice());
-    if !has_backup {
+    // The label of a device that has been expanded still describes the size of the pool.
+    let former_size = superblock.layout.size.min(size);
+    let [former_primary, former_backup] = label::encode(superblock.pool, former_size, sector);
+    let (end, end_readable) = probe(disk, size - PROBED);
+    let found_backup = &end.as_slice()[PROBED as usize - LABEL_BYTES..];
+    let has_backup = found_backup == backup.as_slice();
+    let needs_label = !has_backup || start[..LABEL_BYTES] != *primary.as_slice();
+    let mut is_label_damaged = needs_label && (readable.is_err() || end_readable.is_err())
+        || label::has_one_flipped_bit(found_backup, backup.as_slice());
+    if !has_backup && readable.is_err() {
         // An unreadable block may hide another program's signature.
-        readable?;
+        let (former_end, _) = probe(disk, former_size - PROBED);
+        if !former_end.as_slice().ends_with(former_backup.as_slice()) {
+            readable?;
+        }
     }
-    // The header has a checksum of the entries, so no tool changes the partitions and leaves it.
-    let header = sector..2 * sector;
-    let same_table =
-        start[header.clone()] == primary.as_slice()[header] && !label::has_mbr_partitions(start);
+    let mut same_table = false;
+    for ours in [primary.as_slice(), former_primary.as_slice()] {
+        let found = &mut probed.as_mut_slice()[..LABEL_BYTES];
+        if label::has_one_flipped_bit(found, ours) {
+            found.copy_from_slice(ours);
+            is_label_damaged = true;
+        }
+        // The header has a checksum of the entries, so no tool changes the partitions and leaves it.
+        let header = sector..2 * sector;
+        same_table |= found[header.clone()] == ours[header] && !label::has_mbr_partitions(found);
+    }
+    let start = probed.as_slice();
     let (partition, _) = probe(disk, PARTITION_START);
     let partition = partition.as_slice();
     let overwritten = if let Some(found) = signature::content(start) {
@@ -130,12 +151,25 @@ pub(super) fn survey(disk: &mut dyn PoolDisk) -> Result<Survey, OpenError> {
     } else {
         signature::at_end(end.as_slice()).map(str::to_owned)
     };
-    let needs_label = !has_backup || start[..LABEL_BYTES] != *primary.as_slice();
-    Ok(Survey { superblock, stale, needs_label, overwritten })
+    let mut damaged = Vec::new();
+    if is_label_damaged {
+        damaged.push(MetadataPart::Label);
+    }
+    if is_one_damaged {
+        damaged.push(MetadataPart::Superblock);
+    }
+    Ok(Survey { superblock, stale, needs_label, overwritten, damaged })
 }
 
-/// Returns the newest superblock of the pool of `any`, and the offsets of those that differ.
-fn newest(disk: &mut dyn PoolDisk, any: Superblock) -> Result<(Superblock, Vec<u64>), OpenError> {
+struct Superblocks {
+    newest: Superblock,
+    /// Pool offsets of those that differ from it.
+    stale: Vec<u64>,
+    is_one_damaged: bool,
+}
+
+/// Reads the superblocks of the pool of `any`.
+fn superblocks(disk: &mut dyn PoolDisk, any: Superblock) -> Result<Superblocks, OpenError> {
     let mut valid = Vec::new();
     for offset in any.layout.superblocks() {
         match superblock_at(disk, offset) {
@@ -155,5 +189,6 @@ fn newest(disk: &mut dyn PoolDisk, any: Superblock) -> Result<(Superblock, Vec<u
         .unwrap_or(any);
     // If the pool has grown since `any`, superblock C has moved and counts as stale.
     let offsets = newest.layout.superblocks().into_iter();
-    Ok((newest, offsets.filter(|offset| !valid.contains(&(*offset, newest))).collect()))
+    let stale = offsets.filter(|offset| !valid.contains(&(*offset, newest))).collect();
+    Ok(Superblocks { newest, stale, is_one_damaged: valid.len() < any.layout.superblocks().len() })
 }

@@ -33,6 +33,7 @@ pub(super) fn run(
             &Admin::Grow { size, preallocated } => {
                 return pool.grow(GrowRequest { op, size: size - size % BLOCK, preallocated });
             }
+            Admin::ScrubMetadata => return pool.scrub_metadata(op),
             &Admin::EnableFeature(feature) => return pool.enable(op, feature, out),
             _ => pool.journal().last(),
         },
@@ -69,7 +70,7 @@ fn plan(pool: &Pool, admin: &Admin) -> Plan {
         Admin::CloneReplica { volume, replica, incarnation, size, source, snapshot } => {
             create(pool, volume, replica, incarnation, size, Some((source, snapshot)))
         }
-        Admin::Probe | Admin::RefuseNewEpochs(_) => Ok(None),
+        Admin::Probe | Admin::RefuseNewEpochs(_) | Admin::ScrubMetadata => Ok(None),
         Admin::DeleteReplica { replica } => Ok(find(replica).map(|index| (index, Change::Delete))),
         Admin::DropSnapshot { replica, snapshot } => Ok(find(replica)
             .filter(|index| state[*index].find(snapshot).is_some())

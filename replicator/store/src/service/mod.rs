@@ -119,6 +119,7 @@ impl Service {
                 pool.retry_writes(out);
                 sessions.try_seals(pool, out);
                 let timers = pool.space().retry().into_iter().chain(self.merges.timer());
+                let timers = timers.chain([pool.scrub_timer()]);
                 out.extend(timers.filter(|at| *at > pool.now()).map(Output::Timer));
             }
         }

@@ -1,11 +1,11 @@
 //! Reads an extent block by block, after reading it as a whole has failed.
 //!
-//! A block counts as lost only if it fails again while the superblock is readable both before and
+//! A block counts as lost only if it fails again while the disk is readable both before and
 //! after. This keeps a brief outage of the whole disk from being recorded as data loss.
 
 use types::{BLOCK, Buf, BufMut};
 
-use crate::format::layout::PARTITION_START;
+use crate::format::layout::DISK_PROBES;
 use crate::format::lost::{MarkerSecret, mark_lost};
 
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(super) struct Salvage {
     data: BufMut,
     /// Blocks that have not been read.
     missing: Vec<u32>,
-    /// The index in `missing` of the next block to read. Past the end, it means the superblock.
+    /// The index in `missing` of the next block to read. Past the end, it means one of [`DISK_PROBES`].
     at: usize,
     /// The pass over the individual blocks has started.
     tried: bool,
@@ -36,8 +36,10 @@ impl Salvage {
 
     /// Pool offset of the block to read next.
     pub(super) fn next(&self) -> u64 {
-        let block = self.missing.get(self.at);
-        block.map_or(PARTITION_START, |block| self.offset + u64::from(*block) * BLOCK)
+        match self.missing.get(self.at) {
+            Some(block) => self.offset + u64::from(*block) * BLOCK,
+            None => DISK_PROBES[self.at - self.missing.len()],
+        }
     }
 
     /// Takes the result of that read. Returns whether the salvage is complete, or an error if the
@@ -55,6 +57,7 @@ impl Salvage {
                 self.at = 0;
                 self.tried = true;
             }
+            (None, Err(_)) if self.at + 1 < self.missing.len() + DISK_PROBES.len() => self.at += 1,
             (None, Err(errno)) => return Err(errno),
         }
         Ok(self.missing.is_empty())

@@ -52,6 +52,8 @@ impl Counted {
             size,
         };
         this.run(Input::Admin { op: 1, admin });
+        let admin = Admin::EnableFeature(PoolFeature::RedundantJournal);
+        this.run(Input::Admin { op: 3, admin });
         this.run(Input::Open { session: SESSION, hello: Node::hello(1, 1, Role::Engine) });
         assert!(matches!(this.ask(Request::Seal), Reply::Sealed(_)));
         this
@@ -151,7 +153,7 @@ fn random(seed: u64, count: u32, within: u64) -> impl Iterator<Item = u64> {
 /// A rebuild writes 1 MiB at a time, or 128 KiB beside a database.
 #[test]
 fn new_data_is_written_once_without_write_zeroes() {
-    for (len, total, most) in [(MIB, GIB, 1.01), (128 << 10, GIB, 1.05), (BLOCK, 64 * MIB, 2.05)] {
+    for (len, total, most) in [(MIB, GIB, 1.02), (128 << 10, GIB, 1.08), (BLOCK, 64 * MIB, 3.1)] {
         let (bytes, flushes) =
             Counted::new(16 * GIB, EXTENT, false).era((0..total).step_by(len as usize), len);
         let flushes = flushes * (MIB / len) as f64;
@@ -168,7 +170,7 @@ fn random_first_writes_rarely_flush() {
     for era in 0..2 {
         let (bytes, flushes) = volume.era(random(era, 30_000, 16 * GIB), BLOCK);
         println!("random first writes: {bytes:.2} bytes per byte, {flushes:.3} flushes per write");
-        assert!(bytes < 3.0 && flushes <= 0.1);
+        assert!(bytes < 3.5 && flushes <= 0.1);
     }
 }
 

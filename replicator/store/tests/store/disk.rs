@@ -9,8 +9,6 @@ use crate::trace::Trace;
 
 pub struct SimDisk {
     pub blocks: Disk,
-    /// Pool offsets of blocks that synchronous reads fail on, until they are written.
-    pub unreadable: Vec<u64>,
     /// Pool offsets of blocks on which synchronous writes fail.
     pub unwritable: Vec<u64>,
     /// A pool offset and a count. Starting with the first read of that block, that many synchronous
@@ -30,7 +28,6 @@ impl SimDisk {
     pub fn new(size: u64) -> Self {
         Self {
             blocks: Disk::new(size),
-            unreadable: Vec::new(),
             unwritable: Vec::new(),
             outage: None,
             failing: 0,
@@ -72,9 +69,22 @@ impl SimDisk {
         (0..self.blocks.size()).step_by(BLOCK as usize).filter(has_magic).collect()
     }
 
-    /// Makes synchronous reads and writes fail on exactly these blocks.
+    /// Makes reads of the block at `offset` fail until it is written.
+    pub fn make_unreadable(&mut self, offset: u64) {
+        self.blocks.unreadable.insert((offset / BLOCK) as u32);
+    }
+
+    /// A disk with the same content and the same bad sectors.
+    pub fn copy(&self) -> Self {
+        Self { blocks: self.blocks.clone(), ..Self::new(0) }
+    }
+
+    /// Makes reads and synchronous writes fail on exactly these blocks.
     pub fn set_bad_blocks(&mut self, offsets: &[u64]) {
-        self.unreadable = offsets.to_vec();
+        self.blocks.unreadable.clear();
+        for offset in offsets {
+            self.make_unreadable(*offset);
+        }
         self.unwritable = offsets.to_vec();
     }
 
@@ -135,7 +145,7 @@ impl store::PoolDisk for SimDisk {
             self.failing -= 1;
             return Err(5);
         }
-        if self.unreadable.iter().any(|at| range.contains(at)) {
+        if !self.blocks.is_readable(offset, len as u64) {
             return Err(5);
         }
         fill(buf, offset, |block| self.blocks.block(block));
@@ -148,7 +158,6 @@ impl store::PoolDisk for SimDisk {
         if self.unwritable.iter().any(|at| range.contains(at)) {
             return Err(5);
         }
-        self.unreadable.retain(|at| !range.contains(at));
         self.blocks.write(offset, data.len() as u64, Some(data), false);
         Ok(())
     }

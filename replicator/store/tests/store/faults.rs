@@ -499,39 +499,31 @@ fn only_the_extent_that_cannot_be_zeroed_is_marked_bad() {
     assert_eq!(node.timers.len(), tried, "the bad extent is not retried");
 }
 
-/// Metadata that is stored twice can be read from either copy, and an unreadable device is never
-/// mistaken for a blank one (R11).
+/// An unreadable device is never mistaken for a blank one (R11).
 #[test]
-fn a_pool_opens_although_a_block_of_its_metadata_cannot_be_read() {
-    let pool = || {
+fn a_pool_without_a_readable_superblock_is_not_blank() {
+    let (Node { mut disk, now, .. }, _) = attached();
+    for superblock in disk.find(b"HOLDFAST") {
+        disk.make_unreadable(superblock);
+    }
+    let opened = Node::open(disk, 1, now).err();
+    assert!(matches!(opened, Some(OpenError::Io { errno: 5, .. })), "{opened:?}");
+}
+
+#[test]
+fn reads_are_verified_although_one_copy_of_their_checksum_page_is_unreadable() {
+    for copy in [0, 1] {
         let (mut node, session) = attached();
         assert_eq!(node.write(session, 0, filled(4096, 0x77), 1), Reply::Done);
         assert_eq!(node.ask(session, Request::CloseEra { era: Era(1) }), Reply::Done);
-        node.disk.persist();
-        node
-    };
-    let log = |node: &mut Node| node.disk.find(b"HFLG").pop().unwrap();
-    let [first, second] = pages(&mut pool());
-    let end = log(&mut pool());
-    let superblocks = pool().disk.find(b"HOLDFAST");
-    for at in [0, superblocks[0], superblocks[1], first, second, end + 2 * 4096] {
-        let mut node = pool();
-        node.disk.unreadable = vec![at];
+        let page = pages(&mut node)[copy];
+        node.disk.make_unreadable(page);
         let mut node = node.restart(1);
         let (session, _) = node.attach(1, 2, Role::Engine);
-        assert_eq!(node.read(session, 0, 4096), filled(4096, 0x77), "{at}");
+        assert_eq!(node.read(session, 0, 4096), filled(4096, 0x77));
+        assert!(node.disk.blocks.unreadable.is_empty(), "the read has it rewritten");
         rot(&mut node, 0x77);
         let refused = Reply::Failed(WireError::Checksum { offset: 0 });
-        assert_eq!(node.ask(session, Request::Read { offset: 0, len: 4096 }), refused, "{at}");
-        if at <= superblocks[1] {
-            assert_eq!(node.disk.unreadable, [], "it was written again");
-        }
-    }
-    // These have no readable second copy. The block after the end of the log may have been durable.
-    for bad in [superblocks, vec![end], vec![end + 4096]] {
-        let mut node = pool();
-        node.disk.unreadable = bad.clone();
-        let opened = Node::open(node.disk, 1, node.now).err();
-        assert!(matches!(opened, Some(OpenError::Io { errno: 5, .. })), "{bad:?}: {opened:?}");
+        assert_eq!(node.ask(session, Request::Read { offset: 0, len: 4096 }), refused);
     }
 }

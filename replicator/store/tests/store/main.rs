@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod amplification;
+mod bad_blocks;
 mod cache;
 mod catalog;
 mod cleanup;

@@ -101,6 +101,9 @@ impl Model {
         if !seed.is_multiple_of(5) {
             node.admin(Admin::EnableFeature(store::PoolFeature::CopyBack)).unwrap();
         }
+        if !seed.is_multiple_of(4) {
+            node.admin(Admin::EnableFeature(store::PoolFeature::RedundantJournal)).unwrap();
+        }
         if zero_unsupported {
             node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));
         }

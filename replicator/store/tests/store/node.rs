@@ -191,6 +191,7 @@ impl Node {
         let InFlight { id, op } = self.in_flight.remove(at);
         let is_bad = |offset: u64, len: u32| {
             self.bad_sector.is_some_and(|bad| (offset..offset + u64::from(len)).contains(&bad))
+                || !self.disk.blocks.is_readable(offset, len.into())
         };
         let fault = match op {
             DiskOp::Read { offset, len } if is_bad(offset, len) => Some(5),

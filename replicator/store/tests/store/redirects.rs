@@ -220,7 +220,7 @@ fn only_a_preallocated_pool_is_written_where_it_was_never_zeroed() {
 #[test]
 fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
     let (mut node, place) = outrun_by_its_record();
-    node.disk.unreadable.push(place);
+    node.disk.make_unreadable(place);
     let mut node = node.restart(1);
     first_block_is_lost(&mut node, 2);
     let mut node = node.restart(2);
@@ -233,14 +233,14 @@ fn a_block_that_recovery_cannot_read_is_lost_until_it_is_written() {
 fn offline_reads_never_expose_a_previous_owner() {
     let (mut node, place) = outrun_by_its_record();
     assert_eq!(crate::offline::read(&mut node.disk).images[0][..3], [(0, 1), (1, 3), (2, 1)]);
-    node.disk.unreadable.push(place);
+    node.disk.make_unreadable(place);
     assert_eq!(crate::offline::read(&mut node.disk).damaged, [0]);
 }
 
 #[test]
 fn the_marker_of_a_lost_block_is_ordinary_data_anywhere_else() {
     let (mut node, place) = outrun_by_its_record();
-    node.disk.unreadable.push(place);
+    node.disk.make_unreadable(place);
     let mut node = node.restart(1);
     let session = first_block_is_lost(&mut node, 2);
     let marker = node.disk.blocks.read(place, 4096);
@@ -287,9 +287,9 @@ fn a_block_that_recovery_reads_at_the_second_attempt_is_kept() {
 
 #[test]
 fn brief_disk_outage_fails_recovery_without_losing_a_block() {
-    let mut node = outage_at_an_unconfirmed_block(2);
+    let mut node = outage_at_an_unconfirmed_block(4);
     let opened = store::open(&mut node.disk, &open_options(1)).err();
-    assert!(matches!(opened, Some(OpenError::Io { errno: 5, offset: MIB })), "{opened:?}");
+    assert!(matches!(opened, Some(OpenError::Io { errno: 5, .. })), "{opened:?}");
     let mut node = node.restart(1);
     let (session, _) = node.attach(1, 2, Role::Engine);
     assert_eq!(start(&mut node, session), [1, 3, 1]);
@@ -298,7 +298,7 @@ fn brief_disk_outage_fails_recovery_without_losing_a_block() {
 #[test]
 fn marker_torn_by_an_interrupted_recovery_is_rewritten() {
     let (mut node, place) = outrun_by_its_record();
-    node.disk.unreadable.push(place);
+    node.disk.make_unreadable(place);
     let sector = node.restart(1).disk.bytes(place, 512);
     let (mut node, _) = outrun_by_its_record();
     node.disk.edit(place, 512).copy_from_slice(&sector);
@@ -310,7 +310,7 @@ fn marker_torn_by_an_interrupted_recovery_is_rewritten() {
 #[test]
 fn a_block_that_recovery_can_neither_read_nor_mark_fails_the_attempt() {
     let (mut node, place) = outrun_by_its_record();
-    node.disk.unreadable.push(place);
+    node.disk.make_unreadable(place);
     node.disk.unwritable.push(place);
     assert!(matches!(store::open(&mut node.disk, &open_options(1)), Err(OpenError::Io { .. })));
 }

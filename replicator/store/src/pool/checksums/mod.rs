@@ -393,10 +393,13 @@ impl ChecksumTable {
         }
     }
 
-    fn write_out_soon(&mut self, number: u32) {
-        if self.update(number, |page| page.add_owner(Owner::Damage)) {
+    /// Has both copies of a page rewritten. Returns false if that was already due.
+    pub(super) fn write_out_soon(&mut self, number: u32) -> bool {
+        let is_new = self.update(number, |page| page.add_owner(Owner::Damage));
+        if is_new {
             self.modified.entry(Owner::Damage).or_default().insert(number);
         }
+        is_new
     }
 
     /// A merge copies `data`, which have these `words`, from one pool offset to another. The words of the
@@ -581,6 +584,22 @@ impl ChecksumTable {
         let page = self.pages.entry(number).or_default();
         page.set_pinned(true);
         page.begin_load().then(|| self.read_page(number, PageRead::Both, ios))
+    }
+
+    /// Whether the page is pinned, so that its copies may differ.
+    pub(super) fn is_being_written(&self, number: u32) -> bool {
+        self.pages.get(&number).is_some_and(CachedPage::is_pinned)
+    }
+
+    /// Like [`Self::write_out_soon`]. The intact copy is kept until the `damaged` one is durable.
+    pub(super) fn repair_page(&mut self, number: u32, damaged: u32) -> bool {
+        // The write-out rewrites both copies. If its own load asked for another, a sector that no write
+        // cures would keep it busy forever.
+        if self.is_being_written(number) {
+            return false;
+        }
+        self.update(number, |page| page.set_damaged(damaged));
+        self.write_out_soon(number)
     }
 
     pub(super) fn unpin(&mut self, number: u32) {

@@ -17,7 +17,7 @@ pub(super) const OVERHEAD: usize = 2 * size_of::<CachedPage>();
 pub(in crate::pool) enum Owner {
     Replica(ReplicaIndex),
     Merges,
-    /// A change of the known damage, which is written out at once.
+    /// A change of the known damage, or the repair of a copy. It is written out at once.
     Damage,
 }
 
@@ -183,6 +183,17 @@ impl CachedPage {
     pub(super) fn loaded(&mut self, stored: Box<ChecksumPage>) {
         self.stored = Some(stored);
         self.loading = false;
+    }
+
+    /// See [`ChecksumPage::set_damaged`]. Loading the page has the same effect.
+    pub(super) fn set_damaged(&mut self, copy: u32) {
+        if let Some(stored) = &mut self.stored {
+            stored.set_damaged(copy);
+        }
+    }
+
+    pub(super) fn is_pinned(&self) -> bool {
+        self.pinned
     }
 
     pub(super) fn set_pinned(&mut self, pinned: bool) {

@@ -8,12 +8,16 @@
 //!
 //! The generation is reserved first, so that blocks of an interrupted checkpoint can never be
 //! mistaken for blocks of a later one.
+//!
+//! A pool gains [`PoolFeature::RedundantJournal`] by a checkpoint in the new format. The flag is set
+//! by the switch, so each superblock has the format of the area that it points to.
 
 use super::areas::{Areas, CheckpointWriter};
 use super::log::Log;
 use crate::api::{Output, PoolFeature};
 use crate::error::StoreError;
 use crate::format::layout::{Area, Generation, Layout};
+use crate::format::redundancy::AreaFormat;
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
@@ -61,6 +65,10 @@ pub(super) struct Checkpointer {
     enabling: Vec<(u64, PoolFeature)>,
     /// The flags that are durable in all superblocks.
     features: u64,
+    /// The format of the checkpoint in progress, or else of the active area.
+    format: AreaFormat,
+    /// A checkpoint has to begin, however short the log is.
+    is_requested: bool,
     completed: u64,
     written_bytes: u64,
 }
@@ -74,6 +82,8 @@ impl Checkpointer {
             shutdown: None,
             enabling: Vec::new(),
             features: superblock.features,
+            format: superblock.area_format(),
+            is_requested: false,
             completed: 0,
             written_bytes: 0,
         }
@@ -88,6 +98,34 @@ impl Checkpointer {
             out.push(Output::AdminDone { op, result: Ok(()) });
         } else {
             self.enabling.push((op, feature));
+        }
+    }
+
+    /// Requests a checkpoint, which rewrites the superblocks and replaces the log.
+    pub(super) fn request(&mut self) {
+        self.is_requested = true;
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.stage, Stage::Idle)
+    }
+
+    fn is_enabling(&self, feature: PoolFeature) -> bool {
+        self.enabling.iter().any(|(_, wanted)| *wanted == feature)
+    }
+
+    /// The requested flags that need nothing but an update of the superblocks.
+    fn flags_to_set(&self) -> u64 {
+        let wanted = self.enabling.iter().fold(0, |flags, (_, feature)| flags | *feature as u64);
+        wanted & !(PoolFeature::RedundantJournal as u64)
+    }
+
+    /// All superblocks have been written. Answers the operations whose flags they have.
+    fn superblocks_durable(&mut self, out: &mut Vec<Output>) {
+        self.stage = Stage::Idle;
+        self.features = self.superblock.features;
+        for (op, feature) in std::mem::take(&mut self.enabling) {
+            self.enable(op, feature, out);
         }
     }
 
@@ -135,15 +173,11 @@ impl Checkpointer {
         ios: &mut InFlight,
         out: &mut Vec<Output>,
     ) {
-        match &mut self.stage {
+        match self.stage {
             Stage::Idle
-                if self.growth.is_some()
-                    || self.shutdown.is_some()
-                    || !self.enabling.is_empty() =>
+                if self.growth.is_some() || self.shutdown.is_some() || self.flags_to_set() != 0 =>
             {
-                for (_, feature) in &self.enabling {
-                    self.superblock.features |= *feature as u64;
-                }
+                self.superblock.features |= self.flags_to_set();
                 if let Some(shutdown) = self.shutdown.take() {
                     self.superblock.shutdown = shutdown;
                 }
@@ -154,13 +188,22 @@ impl Checkpointer {
                 self.stage = Stage::Update { copy: 0 };
                 out.push(self.write_superblock(0, ios));
             }
-            Stage::Idle if log.needs_checkpoint() => {
+            Stage::Idle
+                if log.needs_checkpoint()
+                    || self.is_requested
+                    || areas.is_damaged()
+                    || !self.enabling.is_empty() =>
+            {
+                self.is_requested = false;
+                if self.is_enabling(PoolFeature::RedundantJournal) {
+                    self.format = AreaFormat::Redundant;
+                }
                 self.superblock.sequence += 1;
                 self.superblock.reserved.0 += 1;
                 self.stage = Stage::Reserve { copy: 0 };
                 out.push(self.write_superblock(0, ios));
             }
-            Stage::Body { writer, writes } if *writes < WRITES => {
+            Stage::Body { ref mut writer, ref mut writes } if *writes < WRITES => {
                 if let Some((offset, data)) = writer.next_write(CHUNK) {
                     self.written_bytes += data.len() as u64;
                     *writes += 1;
@@ -206,22 +249,17 @@ impl Checkpointer {
             }
             Stage::Reserve { .. } => {
                 let (area, generation) = self.next_area();
-                let writer =
-                    areas.begin(state, area, generation, log.begin_second(area, generation));
+                let writer = areas.begin(state, log.begin_second(area, generation, self.format));
                 self.stage = Stage::Body { writer: Box::new(writer), writes: 0 };
             }
             Stage::Update { .. } => {
-                self.stage = Stage::Idle;
                 state.grow(self.superblock.layout);
-                self.features = self.superblock.features;
-                for (op, feature) in std::mem::take(&mut self.enabling) {
-                    self.enable(op, feature, out);
-                }
+                self.superblocks_durable(out);
             }
             Stage::Switch { .. } => {
-                self.stage = Stage::Idle;
                 self.completed += 1;
                 log.switch();
+                self.superblocks_durable(out);
             }
             _ => {}
         }
@@ -235,6 +273,9 @@ impl Checkpointer {
 
     pub(super) fn body_synced(&mut self, ios: &mut InFlight) -> Output {
         (self.superblock.area, self.superblock.generation) = self.next_area();
+        if self.format == AreaFormat::Redundant {
+            self.superblock.features |= PoolFeature::RedundantJournal as u64;
+        }
         self.superblock.sequence += 1;
         self.stage = Stage::Switch { copy: 0 };
         self.write_superblock(0, ios)

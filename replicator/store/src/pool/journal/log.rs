@@ -16,6 +16,7 @@ use types::{BLOCK, Buf, BufMut};
 use crate::format::layout::{Area, Generation, Layout, Lsn, ReplicaIndex};
 use crate::format::log_block;
 use crate::format::record::{self, Change};
+use crate::format::redundancy::{AreaFormat, LogArea};
 
 /// Initial capacity of a block's record buffer, in bytes: enough for about a dozen writes.
 const USUAL_RECORDS: usize = 512;
@@ -29,14 +30,6 @@ pub(crate) struct RecordSeq(u64);
 impl RecordSeq {
     /// Before the first record: nothing to wait for.
     pub(crate) const NONE: Self = Self(0);
-}
-
-/// A log within an area.
-#[derive(Clone, Copy, Debug)]
-struct LogArea {
-    area: Area,
-    generation: Generation,
-    first: Lsn,
 }
 
 /// Records for one block that is not yet written.
@@ -88,11 +81,12 @@ pub(super) struct Log {
 
 impl Log {
     /// The empty log that follows a new checkpoint.
-    pub(super) fn new(layout: Layout, area: Area, generation: Generation, first: Lsn) -> Self {
+    pub(super) fn new(layout: Layout, active: LogArea) -> Self {
+        let first = active.first;
         let before = Lsn(first.0 - 1);
         Self {
             layout,
-            active: LogArea { area, generation, first },
+            active,
             second: None,
             covered: RecordSeq::NONE,
             next: first,
@@ -138,6 +132,10 @@ impl Log {
         }
     }
 
+    pub(super) fn active(&self) -> LogArea {
+        self.active
+    }
+
     pub(super) fn appended(&self) -> RecordSeq {
         self.appended
     }
@@ -172,11 +170,12 @@ impl Log {
 
     /// Whether it is time for a checkpoint.
     pub(super) fn needs_checkpoint(&self) -> bool {
-        self.next.0 - self.active.first.0 > (self.layout.log_blocks() / 2).min(CHECKPOINT_AFTER)
+        let capacity = self.active.format.log_capacity(&self.layout);
+        self.next.0 - self.active.first.0 > (capacity / 2).min(CHECKPOINT_AFTER)
     }
 
     fn free_blocks(&self, log: &LogArea) -> usize {
-        (self.layout.log_blocks() - (self.next.0 - log.first.0)) as usize
+        (log.format.log_capacity(&self.layout) - (self.next.0 - log.first.0)) as usize
     }
 
     /// Builds the next group, if no group is in flight, records are pending and the log has space.
@@ -204,12 +203,17 @@ impl Log {
 
     /// Encodes the first `count` pending blocks for one area.
     fn encode(&self, log: &LogArea, count: usize) -> (u64, Buf) {
-        let mut buf = BufMut::with_len(count * BLOCK as usize);
-        let out = buf.as_mut_slice().chunks_exact_mut(BLOCK as usize);
+        let stride = log.format.log_stride() as usize;
+        let mut buf = BufMut::with_len(count * stride);
+        let out = buf.as_mut_slice().chunks_exact_mut(stride);
         for ((out, Pending { records, .. }), lsn) in out.zip(&self.pending).zip(self.next.0..) {
-            log_block::encode(out, log.generation, Lsn(lsn), self.durable_lsn, records);
+            let (block, copy) = out.split_at_mut(BLOCK as usize);
+            log_block::encode(block, log.generation, Lsn(lsn), self.durable_lsn, records);
+            if log.format == AreaFormat::Redundant {
+                copy.copy_from_slice(block);
+            }
         }
-        (self.layout.log(log.area, self.next.0 - log.first.0), buf.freeze())
+        (log.format.log(&self.layout, log.area, self.next.0 - log.first.0), buf.freeze())
     }
 
     /// One write of the group succeeded.
@@ -230,12 +234,18 @@ impl Log {
     }
 
     /// Called before writing a checkpoint of everything appended so far. Later records go to both
-    /// areas. Returns the first LSN of the new area's log.
-    pub(super) fn begin_second(&mut self, area: Area, generation: Generation) -> Lsn {
+    /// areas. Returns the new area with the first LSN of its log.
+    pub(super) fn begin_second(
+        &mut self,
+        area: Area,
+        generation: Generation,
+        format: AreaFormat,
+    ) -> LogArea {
         let first = Lsn(self.next.0 + self.pending.len() as u64);
-        self.second = Some(LogArea { area, generation, first });
+        let second = LogArea { area, generation, format, first };
+        self.second = Some(second);
         self.covered = self.appended;
-        first
+        second
     }
 
     /// Called when both superblocks durably point to the second area. All records that its

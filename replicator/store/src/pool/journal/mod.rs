@@ -6,6 +6,7 @@ mod areas;
 mod checkpointer;
 mod dependencies;
 mod log;
+mod verify;
 mod waits;
 
 use std::collections::BTreeMap;
@@ -14,11 +15,12 @@ use std::ops::Range;
 use types::plant::{Bug, planted};
 use types::{ClusterId, PoolId, ReplicaId};
 
-pub(crate) use self::areas::Areas;
+pub(crate) use self::areas::{Areas, StoredBody};
 use self::checkpointer::Checkpointer;
 use self::dependencies::Dependencies;
 use self::log::Log;
 pub(crate) use self::log::RecordSeq;
+pub(super) use self::verify::JournalCheck;
 pub(crate) use self::waits::Waiter;
 use self::waits::Waits;
 pub(super) use self::waits::Wake;
@@ -59,7 +61,7 @@ impl Journal {
                 .replicas()
                 .map(|(index, _)| (index, Dependencies::default()))
                 .collect(),
-            log: Log::new(superblock.layout, superblock.area, superblock.generation, first),
+            log: Log::new(superblock.layout, superblock.log_area(first)),
             last_removal: RecordSeq::NONE,
             syncing: Default::default(),
             log_blocks: 0,

@@ -60,7 +60,17 @@ pub async fn run(target: &Target, volume: &str, on_loss: OnLoss, output: Output)
             eprintln!("{line}");
         }
     }
-    shown
+    shown?;
+    if let OnLoss::Report = on_loss {
+        anyhow::ensure!(
+            result.replicas >= found.repl.min(found.replicas.len() as u32),
+            "only {} of the {} replicas of {id} were checked, because the others are not in sync; \
+             repeat the scrub when `holdfast status` shows all replicas in sync",
+            result.replicas,
+            found.replicas.len()
+        );
+    }
+    Ok(())
 }
 
 fn show(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()> {

@@ -49,6 +49,7 @@ pub mod shares;
 pub mod soak;
 pub mod state;
 pub mod wall_clock;
+pub mod witness;
 
 pub use cluster::{Lab, Plan};
 pub use guard::Guard;

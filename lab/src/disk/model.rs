@@ -39,6 +39,8 @@ pub struct Status {
     pub loss: Loss,
     /// The byte offsets of the pool's unreadable blocks.
     pub bad_sectors: Vec<u64>,
+    /// The byte offset of the latest write to the pool.
+    pub last_written: u64,
     /// What a power cut makes of one of the blocks that it tears, unless all stay readable.
     pub torn_sector: Option<BadSector>,
 }
@@ -86,6 +88,7 @@ impl Disk {
                 counters: Counters::default(),
                 loss: Loss::default(),
                 bad_sectors: Vec::new(),
+                last_written: 0,
                 torn_sector: None,
             },
             unflushed: false,
@@ -168,7 +171,8 @@ impl Disk {
                 counters.reads += 1;
                 counters.bytes_read += u64::from(*len);
             }
-            BlockOp::Write { data, .. } => {
+            BlockOp::Write { offset, data, .. } => {
+                self.status.last_written = *offset;
                 counters.writes += 1;
                 counters.bytes_written += data.len() as u64;
                 self.unflushed = true;

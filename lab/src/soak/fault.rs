@@ -1,6 +1,6 @@
 //! The faults that a soak test injects, and how each is undone.
 
-use super::{copy, full, rot};
+use super::{bad_sectors, copy, full, rot};
 use crate::cluster::Lab;
 use crate::daemons::{CSI_CONTROLLER, CSI_NODE, FD_STORE, REPLICATOR};
 use crate::disk::{Mode, Profile};
@@ -10,6 +10,7 @@ use crate::process::{EXIT_TIMEOUT, in_network_namespace};
 use crate::wall_clock;
 use anyhow::{Result, ensure};
 use core::fmt;
+use kit::read_errors::DELAYS;
 use nix::sys::signal::Signal;
 use std::time::Duration;
 
@@ -60,6 +61,10 @@ pub enum FaultKind {
     Absence,
     /// [`FaultKind::Crash`], and each unflushed block on the disk is lost, kept or torn.
     PowerCut,
+    /// [`FaultKind::PowerCut`], and on one node a sector that was being written is unreadable.
+    TornSector,
+    /// A sector with data fails each read after this time, until it is written.
+    BadSector(Duration),
     /// Every request to the pool's disk fails.
     DiskErrors,
     /// Requests to the pool's disk do not complete.
@@ -112,6 +117,9 @@ pub enum When {
     Resync,
     /// While the volume is being attached.
     Attach,
+    /// While a replica has a bad sector that nothing has read yet. It is on another node than the
+    /// victim, unless all nodes are hit.
+    BadSector,
 }
 
 /// The fault of one round.
@@ -180,6 +188,15 @@ pub const FAULTS: &[Fault] = &[
     on(Victim::Replica, FaultKind::MtuMismatch),
     during(When::Resync, Victim::All, FaultKind::Switch(Switch::Off)),
     during(When::Resync, Victim::Replica, FaultKind::SlowLink),
+    on(Victim::Pod, FaultKind::BadSector(DELAYS[0])),
+    on(Victim::Replica, FaultKind::BadSector(DELAYS[1])),
+    on(Victim::Pod, FaultKind::BadSector(DELAYS[2])),
+    on(Victim::Pod, FaultKind::TornSector),
+    on(Victim::Replica, FaultKind::TornSector),
+    on(Victim::All, FaultKind::TornSector),
+    during(When::BadSector, Victim::Replica, FaultKind::Absence),
+    during(When::BadSector, Victim::Replica, FaultKind::PowerCut),
+    during(When::BadSector, Victim::All, FaultKind::PowerCut),
 ];
 
 /// Returns the `faults` whose names contain one of `only`, or all if that is empty, but none whose
@@ -223,6 +240,7 @@ impl fmt::Display for Fault {
             When::Steady => {}
             When::Resync => write!(f, "during a resync: ")?,
             When::Attach => write!(f, "during an attach: ")?,
+            When::BadSector => write!(f, "beside a bad sector: ")?,
         }
         match self.kind {
             FaultKind::Kill(program) => write!(f, "kill -9 of {program} on {victim}"),
@@ -230,6 +248,10 @@ impl fmt::Display for Fault {
             FaultKind::Crash => write!(f, "crash of {victim}"),
             FaultKind::Absence => write!(f, "long outage of {victim}"),
             FaultKind::PowerCut => write!(f, "power cut on {victim}"),
+            FaultKind::TornSector => write!(f, "power cut with a torn sector on {victim}"),
+            FaultKind::BadSector(delay) => {
+                write!(f, "sector of {victim} fails after {} s", delay.as_secs())
+            }
             FaultKind::DiskErrors => write!(f, "disk of {victim} fails"),
             FaultKind::DiskHangs => write!(f, "disk of {victim} hangs"),
             FaultKind::SlowDisk => write!(f, "disk of {victim} as slow as a hard disk"),
@@ -265,17 +287,23 @@ impl Fault {
             // The database is down for all of this time.
             FaultKind::Full => FULL,
             // The database stalls for at least this time.
-            FaultKind::Crash | FaultKind::PowerCut if self.victim == Victim::All => REBOOT,
+            FaultKind::Crash | FaultKind::PowerCut | FaultKind::TornSector
+                if self.victim == Victim::All =>
+            {
+                REBOOT
+            }
             FaultKind::Switch(_) | FaultKind::MtuMismatch => FREEZE,
             FaultKind::SlowDisk | FaultKind::SlowLink | FaultKind::LossyLink => CUT,
             FaultKind::Clock { .. } | FaultKind::Copied => CUT,
             // The damage stays until Holdfast repairs it.
-            FaultKind::Rot(_) => Duration::ZERO,
+            FaultKind::Rot(_) | FaultKind::BadSector(_) => Duration::ZERO,
             // The node returns quickly, before any failover.
-            _ if self.when != When::Steady => REBOOT,
-            FaultKind::Crash | FaultKind::PowerCut | FaultKind::DiskErrors | FaultKind::Cut(_) => {
-                CUT
-            }
+            _ if matches!(self.when, When::Resync | When::Attach) => REBOOT,
+            FaultKind::Crash
+            | FaultKind::PowerCut
+            | FaultKind::TornSector
+            | FaultKind::DiskErrors
+            | FaultKind::Cut(_) => CUT,
             FaultKind::Freeze | FaultKind::FreezeAll | FaultKind::DiskHangs => FREEZE,
             FaultKind::Absence => ABSENCE,
         }
@@ -295,8 +323,20 @@ impl Fault {
         matches!(self.kind, Switch(_) | DiskHangs | SlowDisk | SlowLink | LossyLink | MtuMismatch)
     }
 
+    /// Whether the fault leaves a sector unreadable.
+    #[must_use]
+    pub fn leaves_bad_sector(&self) -> bool {
+        matches!(self.kind, FaultKind::BadSector(_) | FaultKind::TornSector)
+            || self.when == When::BadSector
+    }
+
+    /// Whether the fault does nothing but damage the blocks that begin with its seed.
+    pub(super) fn is_damage(&self) -> bool {
+        matches!(self.kind, FaultKind::Rot(_) | FaultKind::BadSector(_))
+    }
+
     /// Injects the fault on `nodes`. `seed` decides what survives on a disk after a power cut.
-    /// Bit rot hits the blocks that begin with `seed`, in little-endian order.
+    /// Bit rot and bad sectors hit the blocks that begin with `seed`, in little-endian order.
     ///
     /// # Errors
     /// If the injection fails. A partial injection is not rolled back.
@@ -328,6 +368,8 @@ impl Fault {
                 FaultKind::PowerCut => {
                     lab.cut_power(*node, seed.wrapping_add(*node))?;
                 }
+                FaultKind::TornSector => return bad_sectors::cut_power(lab, nodes, seed),
+                FaultKind::BadSector(delay) => bad_sectors::add(lab, *node, seed, delay)?,
                 FaultKind::DiskErrors => lab.set_disk(*node, Mode::Errors)?,
                 FaultKind::DiskHangs => lab.set_disk(*node, Mode::Hangs)?,
                 FaultKind::SlowDisk => lab.set_disk_profile(*node, Profile::HARD_DISK)?,
@@ -364,15 +406,17 @@ impl Fault {
                 }
                 FaultKind::Switch(_) => lab.set_switch(Switch::On)?,
                 FaultKind::Full => full::empty(lab, *node).await?,
-                FaultKind::PowerCut | FaultKind::DiskHangs | FaultKind::DiskErrors => {
-                    lab.set_disk(*node, Mode::Healthy)?
-                }
+                FaultKind::PowerCut
+                | FaultKind::TornSector
+                | FaultKind::DiskHangs
+                | FaultKind::DiskErrors => lab.set_disk(*node, Mode::Healthy)?,
                 FaultKind::Clock { .. } => wall_clock::set(&lab.layout, *node, 0)?,
                 FaultKind::Copied => copy::remove(lab)?,
                 FaultKind::Kill(_)
                 | FaultKind::Upgrade
                 | FaultKind::Crash
                 | FaultKind::Absence
+                | FaultKind::BadSector(_)
                 | FaultKind::Rot(_) => {}
             }
         }

@@ -1,16 +1,19 @@
 //! The soak test. PostgreSQL runs on a replicated volume under a ledger client, and each round
 //! injects one fault. After every round the ledger table is compared with the acknowledged commits.
-//! A fault that is only a pause ([`Fault::is_pause`]) must not restart PostgreSQL.
+//! A fault that is only a pause ([`Fault::is_pause`]) must not restart PostgreSQL, and no fault may
+//! cost a block (`no_loss`).
 //!
 //! The test injects the faults, acts as kubelet, and restarts dead daemons; the real daemons do
 //! everything else. Stalls are reported but never checked, and timeouts only end a hang.
 //!
 //! [`volumes`] is a second workload under the same faults. [`shares`] has faults of its own.
 
+mod bad_sectors;
 pub(crate) mod command;
 mod copy;
 mod fault;
 mod full;
+mod no_loss;
 mod options;
 pub mod outages;
 mod pod;
@@ -28,8 +31,10 @@ use crate::kubelet::{Claim, Kubelet};
 use crate::ledger::{self, Files};
 use crate::process::{EXIT_TIMEOUT, ProcessId, wait_until};
 use crate::rpc;
-use anyhow::{Context as _, Result, bail, ensure};
+use crate::witness::Witness;
+use anyhow::{Context as _, Result, ensure};
 use client::api::{NodeState, ReplicaRole};
+use kit::read_errors::DELAYS;
 use nix::sys::signal::Signal;
 use options::Order;
 use pod::Pod;
@@ -93,6 +98,7 @@ struct Soak {
     pod: Pod,
     ledger: Files,
     writer: ProcessId,
+    witness: Witness,
 }
 
 /// Runs a soak test on a new lab and leaves the lab running. `print` receives one line per round. A
@@ -176,7 +182,8 @@ impl Soak {
         args.push(dir.clone().into());
         let program = lab.programs.join(HOLDFAST_LAB);
         let writer = spawn(&lab.layout.hub(), &program, &args, &dir.join("ledger.log"))?;
-        Ok(Self { lab, pod, ledger, writer })
+        let witness = no_loss::write_witness(&pod, u64::MAX).await?;
+        Ok(Self { lab, pod, ledger, writer, witness })
     }
 
     /// Returns the nodes that have an in-sync replica.
@@ -207,7 +214,19 @@ impl Soak {
         // A session also ends if the server recovers from a PANIC without exiting.
         let node = self.pod.node;
         let session = self.pod.postgres.connect().await?;
+        if fault.leaves_bad_sector() {
+            self.witness = no_loss::write_witness(&self.pod, seed).await?;
+        }
         self.inject_and_recover(fault, lasts, seed).await?;
+        if fault.leaves_bad_sector() {
+            // The first to meet the sector is a reader in some rounds, and the scrub in the others.
+            if seed.is_multiple_of(2) {
+                no_loss::check_witness(&self.pod, self.witness).await?;
+            }
+            no_loss::scrub(&self.lab, &self.pod).await?;
+            self.recover().await?;
+        }
+        no_loss::check_witness(&self.pod, self.witness).await?;
         Ok(if self.pod.node != node {
             Database::Moved
         } else if session.batch_execute("select").await.is_ok() {
@@ -219,18 +238,27 @@ impl Soak {
 
     async fn inject_and_recover(&mut self, fault: Fault, lasts: Duration, seed: u64) -> Result<()> {
         let mut nodes = self.victims(fault.victim).await?;
-        if fault.kind == FaultKind::Full {
+        if fault.kind == FaultKind::Full || fault.is_damage() {
             // Only pools with a replica matter, and after a failover the pod's node may have none.
             let replicas = self.replicas().await?;
             if !nodes.iter().any(|node| replicas.contains(node)) {
                 nodes = replicas.into_iter().take(1).collect();
             }
+        }
+        if fault.kind == FaultKind::Full {
             full::trim(&self.pod).await?;
         }
         match fault.when {
             When::Steady => fault.inject(&self.lab, &nodes, seed).await?,
             When::Resync => {
                 self.begin_resync().await?;
+                fault.inject(&self.lab, &nodes, seed).await?;
+            }
+            When::BadSector => {
+                let mut replicas = self.replicas().await?;
+                replicas.retain(|node| fault.victim == Victim::All || !nodes.contains(node));
+                let node = kit::Rng::from_seed(seed).pick(&replicas).context("no other replica")?;
+                bad_sectors::add(&self.lab, node, seed, DELAYS[0])?;
                 fault.inject(&self.lab, &nodes, seed).await?;
             }
             When::Attach => {
@@ -268,6 +296,11 @@ impl Soak {
         };
         let (supervised, undone) = tokio::join!(supervise, end);
         supervised.and(undone)?;
+        self.recover().await
+    }
+
+    /// Acts as kubelet until the cluster is healthy.
+    async fn recover(&mut self) -> Result<()> {
         let healed = clock::now();
         let end = Instant::now() + STEP_TIMEOUT;
         loop {
@@ -348,8 +381,8 @@ impl Soak {
     }
 
     /// Returns what has not recovered yet, if anything. Recovery means that all daemons are ready,
-    /// no stale pod is left, both replicas are in sync, and a ledger row was acknowledged since
-    /// `healed`.
+    /// no stale pod is left, both replicas are in sync, no loss is recorded, and a ledger row was
+    /// acknowledged since `healed`.
     async fn missing(&mut self, healed: Moment) -> Result<Option<String>> {
         let quick = Duration::from_secs(5);
         for node in 1..=self.lab.nodes {
@@ -373,6 +406,9 @@ impl Soak {
         if volume.degraded || in_sync != 2 || volume.replicas.len() != 2 {
             let replicas = volume.replicas.len();
             return Ok(Some(format!("{in_sync} of {replicas} replicas are in sync")));
+        }
+        if !volume.lost.is_empty() {
+            return Ok(Some(format!("blocks are recorded as lost: {:?}", volume.lost)));
         }
         let rows = ledger::acknowledged(&self.ledger, LEDGER_CLIENTS)?;
         let works = rows.iter().any(|(_, at, _)| *at > healed);
@@ -414,15 +450,6 @@ impl Soak {
         self.pod.postgres.amcheck().await?;
         self.pod.postgres.stop()?;
         self.pod.postgres.verify_checksums().await.context("verifying page checksums")?;
-        let client = self.lab.local_client(self.pod.node)?.with_deadline(STEP_TIMEOUT);
-        let compared = client.compare_replicas(&self.pod.volume.volume_id).await?;
-        if compared.different_blocks != 0 || compared.replicas != 2 {
-            bail!(
-                "{} replicas compared: {} blocks differ",
-                compared.replicas,
-                compared.different_blocks
-            );
-        }
-        Ok(())
+        no_loss::scrub(&self.lab, &self.pod).await
     }
 }

@@ -161,7 +161,11 @@ pub fn propose_status(error: &ProposeError, state: &State, here: NodeId) -> Stat
 /// The status for a failed operation of the data thread.
 #[must_use]
 pub fn data_status(doing: &str, error: &DataError) -> Status {
-    Status::unavailable(format!("{doing}: {error}"))
+    match error {
+        // A client retries UNAVAILABLE, and would report the scrub of the remaining replicas as a success.
+        DataError::ComparisonFailed(_) => Status::aborted(error.to_string()),
+        _ => Status::unavailable(format!("{doing}: {error}")),
+    }
 }
 
 /// INVALID_ARGUMENT that names the field, the value and what is accepted.

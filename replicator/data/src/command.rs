@@ -69,6 +69,11 @@ pub enum DataError {
         "the replicas were not compared: another comparison is running, the volume is not active, or an in-sync replica is unreachable or runs release 0.3.0; try again later"
     )]
     Comparison,
+    /// A replica dropped out of a comparison.
+    #[error(
+        "the scrub has failed, because the replica on node {0} was disconnected or its disk has stalled; repeat the scrub when `holdfast status` shows all replicas in sync"
+    )]
+    ComparisonFailed(types::NodeId),
     /// A snapshot was aborted. Any part of it that individual replicas hold is invalid.
     #[error("no snapshot was taken: {0}")]
     Snapshot(SnapshotError),
@@ -228,6 +233,9 @@ pub enum Command {
         answer: Answer<()>,
     },
     Listen,
+    Suspects {
+        answer: Answer<Vec<(ReplicaId, u32)>>,
+    },
     Unverified {
         answer: Answer<Vec<(ReplicaId, u64)>>,
     },

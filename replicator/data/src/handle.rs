@@ -380,7 +380,7 @@ impl DataHandle {
     /// Checks, compares and repairs these bytes of all in-sync replicas and their snapshots, online.
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Comparison`].
+    /// [`DataError::NotAttached`], [`DataError::Comparison`], [`DataError::ComparisonFailed`].
     pub async fn compare(
         &self,
         volume: VolumeId,

@@ -138,6 +138,14 @@ impl PoolThread {
         self.call(|answer| Command::Replicas { answer }).await
     }
 
+    /// See [`store::Store::suspects`].
+    ///
+    /// # Errors
+    /// [`DataError::PoolClosed`], [`DataError::Ended`].
+    pub async fn suspects(&self) -> Result<Vec<(types::ReplicaId, u32)>, DataError> {
+        self.call(|answer| Command::Suspects { answer }).await
+    }
+
     /// See [`store::Store::unverified`].
     ///
     /// # Errors

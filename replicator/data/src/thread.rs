@@ -442,6 +442,9 @@ impl Thread {
                 self.close_pool();
                 let _ = answer.send(Ok(()));
             }
+            Command::Suspects { answer } => {
+                let _ = answer.send(store.open().map(store::Store::suspects));
+            }
             Command::Unverified { answer } => {
                 let _ = answer.send(store.open().map(store::Store::unverified));
             }

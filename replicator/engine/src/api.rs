@@ -326,6 +326,13 @@ pub enum Output {
         /// `None` if the comparison could not be started or was interrupted.
         result: Option<CompareResult>,
     },
+    /// Replaces [`Output::Compared`] if a replica was disconnected, left the ISR or hung during the
+    /// comparison. A repetition might cover only the others.
+    ComparisonFailed {
+        ticket: u64,
+        /// The node of that replica.
+        node: NodeId,
+    },
     /// Answers [`Input::Snapshot`]. After an error, some replicas may have the snapshot, and the
     /// control plane must drop it there.
     Snapshot { ticket: u64, result: Result<SnapshotTaken, SnapshotError> },

@@ -371,7 +371,7 @@ impl Bus for Parts {
 
             Event::JobOverdue(job) => match job {
                 Job::Copy(id) => resync::copy_failed(self, id),
-                Job::Scan(id) | Job::Repair(id) => check::abort(self, id),
+                Job::Scan(id) | Job::Repair(id) => check::postpone(self, id),
             },
 
             Event::Damaged(bytes) => check::suspect(self, &bytes),
@@ -444,6 +444,7 @@ impl Parts {
             links::keepalive(self, member, reads_wait);
         }
         foreground::avoid_stalled_disks(self);
+        foreground::retry_deferred_reads(self);
         self.watchdog.tick(&mut self.core);
         self.watchdog.overdue(&self.core).abort(self);
         match self.core.phase() {

@@ -332,8 +332,6 @@ pub struct PoolStats {
     pub copied_back_extents: u64,
     /// Whether merges are running or due.
     pub merging: bool,
-    /// Why the disk could not be read for a merge, until a merge succeeds.
-    pub merge_errno: Option<i32>,
     /// Extents with blocks that were neither written nor zeroed.
     pub sparse_extents: u64,
     /// Sum of the replicas' sizes in bytes.

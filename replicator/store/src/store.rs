@@ -249,6 +249,17 @@ impl Store {
             .collect()
     }
 
+    /// The regions in which a read has met damage that no engine has checked yet, each with its replica.
+    #[must_use]
+    pub fn suspects(&self) -> Vec<(ReplicaId, u32)> {
+        let mut suspects = Vec::new();
+        for (index, state) in self.pool.state().replicas() {
+            suspects
+                .extend(self.pool.suspects(index).map(|region| (state.attrs().replica, region)));
+        }
+        suspects
+    }
+
     /// Sets how many entries of the maps a step may visit after a removal. Tests lower it, so that other
     /// work overlaps with the cleanup even in a tiny pool.
     pub fn limit_cleanup(&mut self, work: NonZeroUsize) {

@@ -514,7 +514,11 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
         }
         kind::DONE => Reply::Done,
         kind::MARK => Reply::Mark(isr_mark(&payload)),
-        kind::PONG => Reply::Pong { stalled_ms: fields.a, available: fields.b },
+        kind::PONG => Reply::Pong {
+            stalled_ms: fields.a,
+            available: fields.b,
+            suspect: (fields.small != 0).then_some(fields.era),
+        },
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },
         kind::DIRTY_BITMAP => {

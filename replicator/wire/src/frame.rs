@@ -417,8 +417,10 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             (fields, Some(payload.freeze()))
         }
         Reply::Done => (Fields { kind: kind::DONE, ..none }, None),
-        Reply::Pong { stalled_ms, available } => {
-            (Fields { kind: kind::PONG, a: *stalled_ms, b: *available, ..none }, None)
+        Reply::Pong { stalled_ms, available, suspect } => {
+            let small = u8::from(suspect.is_some());
+            let era = suspect.unwrap_or_default();
+            (Fields { kind: kind::PONG, small, a: *stalled_ms, b: *available, era, ..none }, None)
         }
         Reply::Data { data, crc } => {
             (Fields { kind: kind::DATA, payload_crc: *crc, ..none }, Some(data.clone()))

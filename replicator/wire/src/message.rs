@@ -353,6 +353,9 @@ pub enum Reply {
         stalled_ms: u64,
         /// The bytes that the replica may still allocate in its pool.
         available: u64,
+        /// A region in which a read has met damage, until a [`Request::Check`] covers it. Releases up to
+        /// 0.4.0 neither send nor heed it.
+        suspect: Option<u32>,
     },
     /// To [`Request::Read`].
     Data {

@@ -272,7 +272,10 @@ pub async fn differing_blocks(
     let mut different = 0;
     eventually("all replicas compared", async || {
         in_sync(lab, via, volume_id).await?;
-        let found = engine.compare_replicas(volume_id).await?;
+        let found = match engine.compare_replicas(volume_id).await {
+            Err(error) if error.code() == tonic::Code::Aborted => return Ok(false),
+            found => found?,
+        };
         different = found.different_blocks;
         Ok(different > 0 || found.replicas == replicas)
     })

@@ -3,6 +3,7 @@
 
 mod backups;
 mod bad_input;
+mod bad_sectors;
 mod csi_node;
 mod csi_sanity;
 mod demo;

@@ -65,6 +65,15 @@ async fn postgres_keeps_running_through_pauses() {
     soak(pauses, rounds, 3).await;
 }
 
+/// One round of each fault that leaves a sector unreadable. The soak fails if a block is lost.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
+async fn bad_and_torn_sectors_cost_no_data() {
+    let faults: Vec<Fault> = FAULTS.iter().copied().filter(Fault::leaves_bad_sector).collect();
+    let rounds = faults.len() as u32;
+    soak(faults, rounds, 0).await;
+}
+
 /// Runs the second workload, with one round for each fault whose name contains one of `names`.
 async fn soak_volumes(names: &[&str], seed: u64) {
     let faults = soak::select(&volumes::faults(), names, &[]).unwrap();

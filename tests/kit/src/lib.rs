@@ -8,6 +8,7 @@ pub mod content;
 pub mod daemon;
 pub mod disk;
 pub mod ids;
+pub mod read_errors;
 mod rng;
 
 pub use rng::Rng;

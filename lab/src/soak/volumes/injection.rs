@@ -32,7 +32,7 @@ pub(super) struct Injection {
 impl Injection {
     /// Whether the fault needs a quiet cluster, and is injected before the operations begin.
     pub(super) fn comes_first(&self) -> bool {
-        matches!(self.fault.kind, FaultKind::Full | FaultKind::Rot(_))
+        self.fault.kind == FaultKind::Full || self.fault.is_damage()
     }
 
     /// Roughly how long [`Self::run`] takes.
@@ -65,7 +65,7 @@ impl Injection {
     async fn wait_for_moment(&self, cluster: &Cluster) -> Result<()> {
         sleep(Duration::from_millis(self.seed % MAX_DELAY_MS)).await;
         let has_come: fn(&Volume) -> bool = match self.fault.when {
-            When::Steady => return Ok(()),
+            When::Steady | When::BadSector => return Ok(()),
             When::Attach => |volume| volume.state() == VolumeState::Attaching,
             When::Resync => {
                 let node = 1 + self.seed % cluster.lab.nodes;

@@ -74,7 +74,10 @@ pub fn faults() -> Vec<Fault> {
         let victim = if fault.victim == Victim::All { Victim::All } else { Victim::Any };
         let fault = Fault { victim, ..*fault };
         let unused = matches!(fault.kind, FaultKind::Kill(program) if program != REPLICATOR);
-        if !unused && !faults.contains(&fault) {
+        // A torn sector may hit a volume with one replica. The tenants' operations take the place of
+        // the faults beside a bad sector.
+        let is_unfit = fault.leaves_bad_sector() && !fault.is_damage();
+        if !unused && !is_unfit && !faults.contains(&fault) {
             faults.push(fault);
         }
     }
@@ -187,14 +190,14 @@ impl Soak {
         }
         self.operate(&injection, &mut random).await?;
         self.settle().await?;
-        if matches!(fault.kind, FaultKind::Rot(_)) {
+        if fault.is_damage() {
             self.prove_repair(&injection).await?;
         }
         for tenant in &mut self.tenants {
             eventually("the contents match", async || tenant.check_contents().await).await?;
         }
         self.cluster.note("the contents match");
-        if matches!(fault.kind, FaultKind::Rot(_)) {
+        if fault.is_damage() {
             self.scrub().await?;
         }
         eventually("no space has leaked", async || self.check_space().await).await
@@ -203,12 +206,17 @@ impl Soak {
     /// Chooses the victims of a fault.
     async fn aim(&self, fault: Fault, random: &mut Rng) -> Result<Injection> {
         let nodes = self.cluster.lab.nodes;
-        let FaultKind::Rot(place) = fault.kind else {
-            let nodes = match fault.victim {
-                Victim::All => (1..=nodes).collect(),
-                _ => vec![1 + random.below(nodes)],
-            };
-            return Ok(Injection { fault, nodes, seed: random.bits() });
+        let place = match fault.kind {
+            FaultKind::Rot(place) => place,
+            FaultKind::BadSector(_) if random.one_in(2) => Rot::Volume,
+            FaultKind::BadSector(_) => Rot::Snapshot,
+            _ => {
+                let nodes = match fault.victim {
+                    Victim::All => (1..=nodes).collect(),
+                    _ => vec![1 + random.below(nodes)],
+                };
+                return Ok(Injection { fault, nodes, seed: random.bits() });
+            }
         };
         let mut candidates = Vec::new();
         for tenant in &self.tenants {
@@ -230,7 +238,7 @@ impl Soak {
             injection.inject(&self.cluster).await?;
         }
         // The snapshots of a deleted volume cannot be scrubbed by its name.
-        let delete_volumes = !matches!(injection.fault.kind, FaultKind::Rot(_));
+        let delete_volumes = !injection.fault.is_damage();
         let backing_up = random.below(self.tenants.len() as u64);
         let interval = (injection.duration() + AFTERMATH) / BURST;
         let mut tasks = Vec::new();

@@ -19,6 +19,9 @@ use wire::{Reply, Request, WireError};
 
 /// The next replica is tried if one does not reply for this long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// While no replica replies in time, the timeout doubles up to this value. A disk may need 30 s to report a
+/// bad sector, and the store reads it twice.
+const MAX_REPLY_TIMEOUT: Duration = Duration::from_secs(80);
 /// How long a request is retried, which is enough for the restart of a daemon.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
@@ -130,6 +133,7 @@ impl<'n> SnapshotReader<'n> {
         accept: impl Fn(Reply) -> Option<T>,
     ) -> Result<T, Status> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
+        let mut reply_timeout = REPLY_TIMEOUT;
         let mut reason = "none of its nodes is up".to_owned();
         loop {
             let record = self.record()?;
@@ -138,10 +142,13 @@ impl<'n> SnapshotReader<'n> {
             replicas.sort_by_key(|replica| replica.node != self.preferred);
             self.prefer_verified(record.volume, &mut replicas).await;
             let mut unreadable = 0;
+            let mut is_slow = false;
             for replica in &replicas {
                 let reply =
-                    timeout(REPLY_TIMEOUT, self.exchange(record.volume, replica, request, ahead));
-                match reply.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                    timeout(reply_timeout, self.exchange(record.volume, replica, request, ahead))
+                        .await;
+                is_slow |= reply.is_err();
+                match reply.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                     Ok(Reply::Failed(WireError::Checksum { .. } | WireError::Disk { .. })) => {
                         unreadable += 1
                     }
@@ -159,7 +166,9 @@ impl<'n> SnapshotReader<'n> {
             if unreadable > 0 && unreadable == replicas.len() {
                 return Err(Status::data_loss("no replica can read the data"));
             }
-            if Instant::now() >= deadline {
+            if is_slow && reply_timeout < MAX_REPLY_TIMEOUT {
+                reply_timeout *= 2;
+            } else if Instant::now() >= deadline {
                 let message = format!("snapshot {} cannot be read: {reason}", self.snapshot);
                 return Err(Status::unavailable(ErrorCode::NoReplicaAvailable.tag(message)));
             }

@@ -68,13 +68,10 @@ async fn merges(heartbeat: &Heartbeat) -> Vec<JobReport> {
             && stats.merging
             && !stats.failed
         {
-            let error = stats.merge_errno.map(std::io::Error::from_raw_os_error);
             reports.push(JobReport {
                 subject: Some(Subject::PoolId(stats.pool.to_string())),
                 done: stats.merged_extents,
-                last_error: error
-                    .map(|error| format!("cannot read the disk: {error}"))
-                    .unwrap_or_default(),
+                last_error: String::new(),
             });
         }
     }

@@ -62,6 +62,23 @@ pub(crate) async fn unverified(pools: &Pools) -> BTreeMap<VolumeId, u64> {
     volumes
 }
 
+/// By volume, the regions in which a read of its in-sync replica on this node has met damage.
+pub(crate) async fn suspects(pools: &Pools) -> BTreeMap<VolumeId, Vec<u32>> {
+    let mut volumes = BTreeMap::<VolumeId, Vec<u32>>::new();
+    for disk in pools.disks.all() {
+        let suspects = disk.data.suspects().await.unwrap_or_default();
+        let state = pools.node.meta.state();
+        for (replica, region) in suspects {
+            if let Some((record, _)) = state.replica(replica)
+                && record.isr.contains(&replica)
+            {
+                volumes.entry(record.volume).or_default().push(region);
+            }
+        }
+    }
+    volumes
+}
+
 async fn pool(
     node: &Node,
     entry: &Entry,

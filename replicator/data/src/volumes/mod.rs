@@ -499,6 +499,13 @@ impl Volume {
                 warn!(%volume, %epoch, blocks, "in-sync replicas differ");
                 cx.report(DataEvent::ReplicasDiffer { volume, blocks });
             }
+            Output::ComparisonFailed { ticket, node } => {
+                warn!(%volume, %epoch, %node, "a scrub has failed, because it lost a replica");
+                respond(
+                    self.pending.compares.remove(&ticket),
+                    Err(DataError::ComparisonFailed(node)),
+                );
+            }
             Output::Compared { ticket, result } => {
                 respond(self.pending.compares.remove(&ticket), result.ok_or(DataError::Comparison));
             }

@@ -13,7 +13,7 @@ use core::mem::take;
 use core::ops::DerefMut;
 use core::time::Duration;
 use types::plant::{Bug, planted};
-use types::{BlockResult, Epoch, IoError};
+use types::{BlockResult, Epoch, IoError, REGION};
 use wire::{Reply, WireError};
 
 /// Everything that one part can access: its own state, the core and the bus.
@@ -74,6 +74,14 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
             (_, Reply::Failed(WireError::Fenced { sealed })) => return fenced(self, *sealed),
             (Some(Purpose::Foreground(io)), _) => {
                 self.raise(Event::Replied { seq, io, member, reply })
+            }
+            (Some(purpose), &Reply::Pong { suspect: Some(region), .. }) => {
+                answered(self, seq, purpose, member, reply);
+                // A check leaves out the other members, which repeat the report once they have joined.
+                if self.member(member).is_source() {
+                    let start = u64::from(region) * REGION;
+                    self.raise(Event::Damaged(start..start + REGION));
+                }
             }
             (Some(purpose), _) => answered(self, seq, purpose, member, reply),
         }

@@ -36,6 +36,8 @@ pub struct Notes {
     pub part: Option<Box<Request>>,
     /// This read failed on all members, and a repair has already been attempted for it.
     pub repaired: bool,
+    /// This read was deferred for a returning replica whose resync was not running.
+    pub found_no_resync: bool,
     /// The bytes that this write adds to the resync targets' backlog.
     pub backlog: u64,
 }

@@ -18,6 +18,8 @@ use wire::{Hello, Reply, Request, Role, SealInfo};
 pub const RECONNECT_BACKOFF: Duration = Duration::from_millis(500);
 /// How long a disk may need to report a bad sector. It is the kernel's timeout for a disk command.
 pub const BAD_SECTOR_TIMEOUT: Duration = Duration::from_secs(30);
+/// A disk that has been stalled for this long is hung, rather than busy with a bad sector.
+pub const HUNG_DISK: Duration = BAD_SECTOR_TIMEOUT.saturating_mul(2);
 /// A disk counts as stalled after this long without progress.
 const DISK_STALL: Duration = Duration::from_secs(1);
 
@@ -211,7 +213,7 @@ impl Core {
         member.heard = now;
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
         member.alive_at = member.alive_at.max(req.sent());
-        if let Reply::Pong { stalled_ms, available } = *reply {
+        if let Reply::Pong { stalled_ms, available, .. } = *reply {
             member.space_limit = self.unreplicated.space_limit(available);
             let stalled = Duration::from_millis(stalled_ms);
             member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));

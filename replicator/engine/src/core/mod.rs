@@ -34,7 +34,7 @@ pub use bus::{Bus, Context};
 pub use era::WRITE_OUT_TIMEOUT;
 pub use event::{Answer, Event, Outcome, is_unreadable};
 pub use in_flight::InFlightRequest;
-pub use links::{Admission, BAD_SECTOR_TIMEOUT};
+pub use links::{Admission, BAD_SECTOR_TIMEOUT, HUNG_DISK};
 pub use mask::{MAX_MEMBERS, Mask};
 pub use member::{Join, Lacks, Link, Member, MemberState};
 pub use purpose::{Io, Job, Kind, LockOwner, Purpose, Requester, ResyncStep, StopStep};

@@ -13,6 +13,7 @@
 //! ```
 
 mod acknowledge;
+mod deferred_reads;
 mod partial;
 mod read;
 mod rollback;
@@ -24,7 +25,7 @@ mod write;
 
 pub use acknowledge::{replied, unanswered};
 pub use partial::block_read;
-pub use read::{avoid_stalled_disks, launch as retry_read, unpark};
+pub use read::{avoid_stalled_disks, launch as retry_read, retry_deferred_reads, unpark};
 pub use rollback::{old_content_read, old_content_written};
 pub use state::Foreground;
 pub use submit::{fragment_completed, submit, submit_lost};

@@ -5,6 +5,7 @@
 //! the data, the read moves to another member and a repair is started. A member that has no trusted
 //! checksums for the range is read only if there is no other.
 
+use super::deferred_reads;
 use super::state::Foreground;
 use crate::core::{Context, Event, Io, Kind, Member, Requester, is_unreadable};
 use types::plant::{Bug, planted};
@@ -89,6 +90,13 @@ pub fn unpark(cx: &mut impl Context<Foreground>) {
         for seq in core::mem::take(&mut cx.own().reads.parked) {
             launch(cx, seq);
         }
+    }
+}
+
+/// Relaunches the reads that wait for a returning replica, when that is due.
+pub fn retry_deferred_reads(cx: &mut impl Context<Foreground>) {
+    while let Some(seq) = deferred_reads::next_due(cx) {
+        launch(cx, seq);
     }
 }
 
@@ -179,7 +187,9 @@ fn unreadable(cx: &mut impl Context<Foreground>, seq: u64) {
         req.notes.repaired = true;
         req.clear_avoided();
         cx.raise(Event::Unreadable(offset..offset + u64::from(len), seq));
-    } else if let Some(io) = req.io() {
+    } else if let Some(io) = req.io()
+        && !deferred_reads::defer(cx, seq)
+    {
         cx.finish(seq);
         cx.complete(io.requester, Err(IoError::Io));
     }

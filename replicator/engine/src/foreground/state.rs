@@ -3,6 +3,8 @@
 use super::space_wait::SpaceWait;
 use super::split::Splits;
 use crate::api::{ResyncWindow, Waiting};
+use std::collections::VecDeque;
+use types::Instant;
 
 #[derive(Default)]
 pub struct Foreground {
@@ -18,7 +20,15 @@ pub(super) struct Reads {
     /// Reads that wait for a lease, a link, or a member that has an acknowledged write. They are
     /// relaunched after each reply, once all leases are held (R8).
     pub parked: Vec<u64>,
+    /// Reads that have failed on all members, in the order of their next attempts.
+    pub deferred: VecDeque<DeferredRead>,
     pub done: u64,
+}
+
+/// A read that is in flight but not launched.
+pub(super) struct DeferredRead {
+    pub seq: u64,
+    pub retry: Instant,
 }
 
 #[derive(Default)]
@@ -40,6 +50,7 @@ impl Foreground {
     /// Clears the parked reads after the engine has ended and completed them.
     pub fn forget_parked_reads(&mut self) {
         self.reads.parked.clear();
+        self.reads.deferred.clear();
     }
 
     /// The numbers of successful reads, writes and flushes.

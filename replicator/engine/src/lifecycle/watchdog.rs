@@ -3,13 +3,15 @@
 //! A request's age alone blames nobody, because queues are long on slow links and disks. A member is
 //! disconnected, so that the ISR can shrink, only if its disk makes no progress while the disk of
 //! another member does. Otherwise the I/O waits, as on a stalled local disk, and the engine fails
-//! only at the volume's I/O timeout. Background work has less time, because writes may be waiting
-//! for its range locks.
+//! only at the volume's I/O timeout. Background work has less time if a write is waiting for its range lock.
+//!
+//! A disk that retries a bad sector is stalled too. Reads and background work wait for its answer, because
+//! the sector can be repaired only while the member is in sync, and a new link would meet it again.
 
 use crate::api::{Output, Pause};
 use crate::core::{
-    BAD_SECTOR_TIMEOUT, Bus, Core, Event, InFlightRequest, Io, Job, Kind, LockOwner, Mask, Member,
-    Purpose, Requester,
+    Bus, Core, Event, HUNG_DISK, InFlightRequest, Io, Job, Kind, LockOwner, Mask, Member, Purpose,
+    Requester,
 };
 use core::time::Duration;
 use types::{Instant, IoError};
@@ -91,7 +93,19 @@ impl Watchdog {
             return req.waiting().with(req.extra());
         }
         let since = req.last_sent().max(self.general_stall);
-        req.waiting().common(stalled_for(core, core.config().timeouts.disk, since))
+        let timeout = core.config().timeouts.disk;
+        let timeout = if outwaits_bad_sector(req) { timeout.max(HUNG_DISK) } else { timeout };
+        req.waiting().common(stalled_for(core, timeout, since))
+    }
+}
+
+/// Whether `req` may wait until a disk has reported a bad sector, because no write or flush depends on it.
+fn outwaits_bad_sector(req: &InFlightRequest) -> bool {
+    match req.purpose() {
+        // A read is still waiting for a stalled disk only if no other member can answer it.
+        Purpose::Foreground(io) => io.kind == Kind::Read,
+        Purpose::Job(_) | Purpose::Resync { .. } | Purpose::EraFlush => true,
+        _ => false,
     }
 }
 
@@ -187,8 +201,8 @@ impl Overdue {
         let stalled = stalled_for(core, background_timeout(core), req.last_sent());
         match req.purpose() {
             Purpose::Job(job) if !req.waiting().common(stalled).is_empty() => {
-                let is_hung = core.waited(req.last_sent()) >= BAD_SECTOR_TIMEOUT;
-                if is_hung || delays_a_write(core, job) {
+                let hung = stalled_for(core, HUNG_DISK, req.last_sent());
+                if !req.waiting().common(hung).is_empty() || delays_a_write(core, job) {
                     self.jobs.push(job);
                 }
             }

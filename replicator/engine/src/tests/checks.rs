@@ -2,6 +2,7 @@
 
 mod last_copy;
 mod on_demand;
+mod slow_errors;
 
 use super::attach::ms;
 use super::replica::LOST;

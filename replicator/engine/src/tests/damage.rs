@@ -1,9 +1,14 @@
 //! How the in-memory replica finds and repairs bad blocks. Its versions share a block if they have the same
 //! value there, and it is intact in both.
 
+use super::replica::SessionKey;
 use super::replica::{LOST, Replica, payload};
 use core::ops::Range;
+use core::time::Duration;
+use std::collections::{BTreeMap, BTreeSet};
+use types::Instant;
 use types::{BLOCK, REGION, SnapshotId, crc32c};
+use wire::Request;
 use wire::{Block, Digest, Reply, WireError};
 
 fn digest(value: u64) -> Digest {
@@ -17,7 +22,56 @@ fn region_of(block: u64) -> u32 {
     (block * BLOCK / REGION) as u32
 }
 
+/// A disk that is slow to report its unreadable blocks, as the store presents it (decision 122).
+#[derive(Clone, Debug, Default)]
+pub(super) struct SlowErrors {
+    /// The time of one failed read. With zero, nothing of this applies.
+    pub(super) delay: Duration,
+    /// Whether the disk serves nothing else meanwhile.
+    pub(super) stalls_disk: bool,
+    /// The blocks that have been found, with the time from which their reads fail at once.
+    known: BTreeMap<u64, Instant>,
+    pub(super) suspects: BTreeSet<u32>,
+}
+
 impl Replica {
+    /// The unreadable blocks that `request` reads.
+    fn bad_sectors_in(&self, request: &Request) -> Vec<u64> {
+        let (offset, len) = match *request {
+            _ if self.slow_errors.delay.is_zero() => return Vec::new(),
+            Request::Read { offset, len } | Request::Check { offset, len, .. } => {
+                (offset, len.into())
+            }
+            Request::Hash { offset, len } => (offset, len),
+            _ => return Vec::new(),
+        };
+        self.unreadable.range(offset / BLOCK..(offset + len) / BLOCK).copied().collect()
+    }
+
+    /// Returns the time that bad sectors add to `request`. The store reads each of them twice.
+    pub(super) fn read_begins(&mut self, request: &Request) -> Duration {
+        if let Request::Check { offset, .. } = request {
+            self.slow_errors.suspects.remove(&region_of(offset / BLOCK));
+        }
+        let begins = self.busy_until;
+        let mut ends = begins;
+        for block in self.bad_sectors_in(request) {
+            let found = ends.after(2 * self.slow_errors.delay);
+            ends = ends.max(*self.slow_errors.known.entry(block).or_insert(found));
+        }
+        if self.slow_errors.stalls_disk {
+            self.busy_until = ends;
+        }
+        ends.since(begins)
+    }
+
+    pub(super) fn read_ended(&mut self, session: SessionKey, request: &Request) {
+        if !matches!(request, Request::Check { .. }) || !self.sessions.contains_key(&session) {
+            let regions = self.bad_sectors_in(request).into_iter().map(region_of);
+            self.slow_errors.suspects.extend(regions);
+        }
+    }
+
     /// The value of a block of a snapshot, or of the head.
     pub(super) fn value_in(&self, snapshot: Option<SnapshotId>, block: u64) -> u64 {
         match snapshot {

@@ -416,7 +416,9 @@ fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
         world.run(ms(away));
         world.revive(1);
         world.run(ms(10_000));
-        assert_eq!((&world.slots[slot].compared[..], world.isr()), (&[None][..], vec![0, 1]));
+        let ended = &world.slots[slot];
+        assert!(ended.compared.iter().all(Option::is_none));
+        assert_eq!((ended.compared.len() + ended.dropped_out.len(), world.isr()), (1, vec![0, 1]));
     }
 }
 
@@ -461,7 +463,7 @@ fn a_comparison_finds_every_difference() {
     world.step(slot, Input::Compare { ticket: 3, bytes: 0..u64::MAX });
     world.cut(1, ms(1));
     world.run(ms(100));
-    assert_eq!(world.slots[slot].compared.len(), 3, "it is answered in any case");
+    assert_eq!(world.slots[slot].dropped_out, [types::NodeId(1)], "it is answered in any case");
 }
 
 impl World {

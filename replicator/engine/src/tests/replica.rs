@@ -85,6 +85,7 @@ pub(super) struct Replica {
     pub(super) unreadable: BTreeSet<u64>,
     /// The blocks whose checksum a crash has taken, and that have not been written since.
     pub(super) without_checksum: BTreeSet<u64>,
+    pub(super) slow_errors: super::damage::SlowErrors,
     /// The blocks that fail their checksum: now, and after a power loss.
     pub(super) rotten: BTreeSet<u64>,
     rotten_durable: BTreeSet<u64>,
@@ -153,6 +154,7 @@ impl Replica {
             late: Duration::ZERO,
             full: false,
             unreadable: BTreeSet::new(),
+            slow_errors: Default::default(),
             rotten: BTreeSet::new(),
             rotten_durable: BTreeSet::new(),
             forgets_checksums: false,

@@ -126,7 +126,8 @@ impl World {
             Request::Ping => {
                 let stalled_ms = self.now.since(replica.progress).as_millis() as u64;
                 let available = if replica.full { 0 } else { 1 << 40 };
-                self.answer(index, key, seq, Reply::Pong { stalled_ms, available }, true);
+                let suspect = replica.slow_errors.suspects.first().copied();
+                self.answer(index, key, seq, Reply::Pong { stalled_ms, available, suspect }, true);
             }
             Request::Snapshots => {
                 let held = self.replicas[index].list();
@@ -160,7 +161,7 @@ impl World {
                 let process = replica.process;
                 replica.busy_until = replica.busy_until.max(self.now).after(replica.service);
                 let begins = replica.busy_until;
-                let extra = (replica.extra)(&request);
+                let extra = (replica.extra)(&request) + replica.read_begins(&request);
                 let due = begins.after(self.random(self.disk)).after(extra);
                 self.post(due, Event::Disk { replica: index, process, key, seq, request, was });
             }

@@ -134,6 +134,8 @@ pub(super) struct Slot {
     pub(super) failed: Option<String>,
     pub(super) stopped: Option<bool>,
     pub(super) compared: Vec<Option<CompareResult>>,
+    /// The nodes whose replicas have failed a comparison.
+    pub(super) dropped_out: Vec<NodeId>,
     pub(super) resynced: Vec<usize>,
     pub(super) replica_failed: Vec<usize>,
     pub(super) snapshots: Vec<Result<SnapshotTaken, SnapshotError>>,
@@ -276,6 +278,7 @@ impl World {
             failed: None,
             stopped: None,
             compared: Vec::new(),
+            dropped_out: Vec::new(),
             resynced: Vec::new(),
             replica_failed: Vec::new(),
             snapshots: Vec::new(),
@@ -404,6 +407,7 @@ impl World {
             Output::AtBarrier { barrier, .. } => self.slots[slot].barriers.push(barrier),
             Output::Reverted { result, .. } => self.slots[slot].reverted.push(result),
             Output::Compared { result, .. } => self.slots[slot].compared.push(result),
+            Output::ComparisonFailed { node, .. } => self.slots[slot].dropped_out.push(node),
             Output::SpaceWait { waiting } => self.slots[slot].space_waits.push(waiting.is_some()),
             Output::Unreplicated { slot, bytes } => match &mut self.unreplicated {
                 Some(log) if bytes.is_empty() => assert!(log.remove(&slot).is_some()),
@@ -576,6 +580,7 @@ impl World {
                     return;
                 }
                 here.progress = self.now;
+                here.read_ended(key, &request);
                 let mut reply = here.execute(epoch, &request, &was, self.now);
                 if let Reply::Data { data, .. } = &mut reply
                     && here.garbled > 0

@@ -1,10 +1,9 @@
 //! The disk I/O that finds, repairs and marks damaged blocks (docs/decisions/0091-checks-and-lost-blocks.md).
 
-use types::{BLOCK, Buf, BufMut, EngineInstance, crc32c};
+use types::{BLOCK, Buf, BufMut, EngineInstance, REGION, crc32c};
 
 use super::Pool;
 use super::io::{Io, Purpose};
-use super::reads;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::ReplicaIndex;
@@ -24,7 +23,33 @@ impl Pool {
         out: &mut Vec<Output>,
     ) {
         let purpose = Purpose::Check { op, at, key, trust };
-        reads::begin(purpose, span, span, &mut self.checksums, &mut self.space, &mut self.ios, out);
+        self.begin_read(purpose, span, span, out);
+    }
+
+    /// Whether [`Self::next_read`] must be called although no disk operation has ended. A read of a known
+    /// bad sector needs none.
+    #[inline]
+    pub(crate) fn is_read_due(&self) -> bool {
+        self.reads.is_due()
+    }
+
+    /// A read has met damage at this volume offset, in any version of the replica.
+    pub(crate) fn suspect(&mut self, index: ReplicaIndex, offset: u64) {
+        self.suspects.insert(index, (offset / REGION) as u32);
+    }
+
+    /// An engine is checking the region of this volume offset.
+    pub(crate) fn clear_suspect(&mut self, index: ReplicaIndex, offset: u64) {
+        self.suspects.remove(index, (offset / REGION) as u32);
+    }
+
+    /// The regions of a replica that an engine should check, ascending.
+    pub(crate) fn suspects(&self, index: ReplicaIndex) -> impl Iterator<Item = u32> {
+        // No check reaches a region whose last snapshot has been deleted since.
+        let replica = &self.state()[index];
+        let head = if replica.attrs().snapshots_only { 0 } else { replica.attrs().size };
+        let end = replica.snapshots().iter().map(|snapshot| snapshot.size).fold(head, u64::max);
+        self.suspects.of(index).take_while(move |region| u64::from(*region) * REGION < end)
     }
 
     /// Overwrites the block at this pool offset, even if it is shared. Its checksum stays in force until

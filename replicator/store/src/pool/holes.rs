@@ -9,7 +9,6 @@ use super::Pool;
 use super::checksums::Owner;
 use super::io::{FamilyExtent, HeadBlock, Io, Purpose};
 use super::journal::{RecordSeq, Waiter};
-use super::reads;
 use super::redirected::Stage;
 use super::write_out::Job;
 use crate::api::Output;
@@ -150,15 +149,7 @@ impl Pool {
     ) {
         let whole = self.state().layout().span(from);
         let purpose = Purpose::Merge(extent);
-        reads::begin(
-            purpose,
-            span,
-            whole,
-            &mut self.checksums,
-            &mut self.space,
-            &mut self.ios,
-            out,
-        );
+        self.begin_read(purpose, span, whole, out);
     }
 
     /// Writes into holes of `redirect`, starting at byte `within`. If it has a base, a read of that

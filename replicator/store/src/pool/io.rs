@@ -118,6 +118,8 @@ pub(super) enum Io {
         crc: u32,
     },
     Read(DataRead),
+    /// A part of a read that has failed, or that includes a bad sector.
+    Reread,
     MergeWrite {
         extent: FamilyExtent,
         to: PhysicalExtent,
@@ -155,6 +157,7 @@ impl Io {
         matches!(
             self,
             Self::Read(_)
+                | Self::Reread
                 | Self::PageRead { .. }
                 | Self::GrowthRead
                 | Self::ScrubRead
@@ -226,6 +229,18 @@ pub(super) struct InFlight {
 impl InFlight {
     pub(super) fn set_time(&mut self, now: Instant) {
         self.now = now;
+    }
+
+    pub(super) fn now(&self) -> Instant {
+        self.now
+    }
+
+    /// The spans of the [`Io::Read`]s in flight.
+    pub(super) fn data_reads(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.entries.iter().filter_map(|(_, entry)| match &entry.io {
+            Io::Read(read) => Some(read.span),
+            _ => None,
+        })
     }
 
     /// How long the disk has had work without making progress. A long queue that moves is no stall.
@@ -326,10 +341,6 @@ impl InFlight {
                 return Some(Outcome::Fatal(errno));
             }
             (Io::Zero { .. }, ..) if full || errno == EOPNOTSUPP => {
-                return self.remove(id, Err(errno), None);
-            }
-            // A merge tests the disk itself (`service::salvage`).
-            (Io::Read(DataRead { purpose: Purpose::Merge(_), .. }), ..) => {
                 return self.remove(id, Err(errno), None);
             }
             (io, ..) if io.is_read() || matches!(io, Io::Zero { .. }) => {

@@ -10,6 +10,7 @@
 //! only as a [`Key`], which it returns when the request can continue. A *span* is a pool offset and
 //! a length, in bytes.
 
+mod bad_sectors;
 mod catalog;
 mod catch_up;
 mod checksums;
@@ -24,8 +25,10 @@ mod journal;
 mod pacing;
 mod reads;
 mod redirected;
+mod rereads;
 mod scrub;
 mod space;
+mod suspects;
 mod sync;
 mod unverified;
 mod write_out;
@@ -38,10 +41,10 @@ use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
 use self::checksums::Owner;
-pub(crate) use self::completion::{Completion, Verdict};
+pub(crate) use self::completion::{Completion, DiskData, Verdict};
 pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
-pub(crate) use self::io::{EIO, FamilyExtent, ReadMode};
+pub(crate) use self::io::{FamilyExtent, ReadMode};
 use self::io::{InFlight, Io, Outcome, PageRead, Purpose};
 use self::journal::Wake;
 pub(crate) use self::journal::{Areas, Journal, RecordSeq, StoredBody, Waiter};
@@ -50,6 +53,7 @@ use self::redirected::RedirectedBlocks;
 use self::scrub::Scrub;
 use self::space::Space;
 pub(crate) use self::space::{Claim, Demand, Grant};
+use self::suspects::Suspects;
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
 use self::write_out::{Job, WriteOut};
@@ -78,6 +82,7 @@ pub(crate) struct Pool {
     space: Space,
     checksums: ChecksumTable,
     unverified: Unverified,
+    suspects: Suspects,
     write_out: WriteOut,
     syncs: Syncs,
     redirected: RedirectedBlocks,
@@ -125,6 +130,7 @@ impl Pool {
             reads: Reads::default(),
             checksums,
             unverified,
+            suspects: Suspects::default(),
             write_out: WriteOut::default(),
             syncs,
             catalog,
@@ -209,6 +215,7 @@ impl Pool {
                 self.checksums.remove_replica(index);
                 self.write_out.end_catch_up(index);
                 self.syncs.remove_replica(index);
+                self.suspects.remove_replica(index);
                 self.unverified.remove_replica(index);
             }
             Change::Snapshot { .. } => self.write_out.end_catch_up(index),
@@ -433,7 +440,20 @@ impl Pool {
         out: &mut Vec<Output>,
     ) {
         let purpose = Purpose::Request { op, at, mode };
-        reads::begin(purpose, span, span, &mut self.checksums, &mut self.space, &mut self.ios, out);
+        self.begin_read(purpose, span, span, out);
+    }
+
+    #[inline]
+    fn begin_read(
+        &mut self,
+        purpose: Purpose,
+        span: (u64, u64),
+        pinned: (u64, u64),
+        out: &mut Vec<Output>,
+    ) {
+        let Self { checksums, space, ios, .. } = self;
+        let read = reads::prepare(purpose, span, pinned, checksums, space, ios, out);
+        self.reads.submit(read, ios, out);
     }
 
     /// Like [`PoolState::span`], but directs reads of blocks that are still arriving to their
@@ -480,6 +500,7 @@ impl Pool {
                 return Some(Completion::Failed(errno));
             }
         };
+        self.reads.io_ended(&io, self.journal.state().layout());
         match io {
             Io::Write { op, offset, crcs, of: (index, at) } => {
                 self.redirected.write_ended(self.blocks(index, at..at + crcs.bytes()));
@@ -494,7 +515,11 @@ impl Pool {
                 Some(Completion::Repair { op })
             }
             Io::Read(read) => {
-                self.reads.data_arrived(read, whole(done, buf, read.span.1));
+                self.reads.data_arrived(read, done, buf);
+                None
+            }
+            Io::Reread => {
+                self.reads.part_arrived(done, buf, self.now);
                 None
             }
             Io::PageRead { page, part } => {
@@ -664,11 +689,4 @@ impl Pool {
             out.push(self.ios.sync());
         }
     }
-}
-
-/// Checks that a read returned `len` bytes. A short or missing buffer violates the contract of
-/// [`IoResult`].
-fn whole(done: Result<(), i32>, buf: Option<Buf>, len: u64) -> Result<Buf, i32> {
-    done?;
-    buf.filter(|buf| buf.len() as u64 == len).ok_or(EIO)
 }

@@ -2,31 +2,70 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use types::Buf;
+use types::{BLOCK, Buf, EngineInstance, Instant};
+use wire::Block;
 
 use super::checksums::ChecksumTable;
-use super::completion::{Completion, Verdict};
-use super::io::{DataRead, InFlight, Io, Purpose, ReadMode};
+use super::completion::{Completion, DiskData, Verdict};
+use super::io::{DataRead, EIO, InFlight, Io, Purpose, ReadMode};
+use super::rereads::Rereads;
 use super::space::Space;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
-use crate::format::layout::ReplicaIndex;
+use crate::format::layout::{Layout, ReplicaIndex};
 use crate::slab::Key;
 
-/// A read, and its data or errno.
-type Arrived = (DataRead, Result<Buf, i32>);
+type Arrived = (DataRead, DiskData);
 
-/// The reads whose data have arrived.
+/// The reads that the disk has answered.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     ready: VecDeque<Arrived>,
     /// By the checksum page that they wait for.
     waiting: BTreeMap<u32, Vec<Arrived>>,
+    rereads: Rereads,
 }
 
 impl Reads {
-    pub(super) fn data_arrived(&mut self, read: DataRead, data: Result<Buf, i32>) {
-        self.ready.push_back((read, data));
+    #[inline]
+    pub(super) fn submit(&mut self, read: DataRead, ios: &mut InFlight, out: &mut Vec<Output>) {
+        self.rereads.submit(read, ios, out);
+    }
+
+    pub(super) fn data_arrived(&mut self, read: DataRead, done: Result<(), i32>, buf: Option<Buf>) {
+        match whole(done, buf, read.span.1) {
+            Ok(data) => self.ready.push_back((read, DiskData { data, unreadable: Vec::new() })),
+            Err(_) => self.rereads.failed(read),
+        }
+    }
+
+    /// An [`Io::Reread`] has ended.
+    pub(super) fn part_arrived(&mut self, done: Result<(), i32>, buf: Option<Buf>, now: Instant) {
+        self.rereads.part_ended(whole(done, buf, self.rereads.part_len()), now);
+    }
+
+    /// Must be told of each operation that has ended, because a write may cure a bad sector.
+    #[inline]
+    pub(super) fn io_ended(&mut self, io: &Io, layout: &Layout) {
+        if self.rereads.is_unused() {
+            return;
+        }
+        match *io {
+            Io::Write { offset, ref crcs, .. } => self.rereads.written((offset, crcs.bytes())),
+            Io::Repair { offset, .. } => self.rereads.written((offset, BLOCK)),
+            Io::MergeWrite { to, .. } => self.rereads.written(layout.span(to)),
+            Io::Zero { first, count } => {
+                let len = u64::from(count) * layout.extent_size;
+                self.rereads.written((layout.extent_offset(first), len));
+            }
+            _ => {}
+        }
+    }
+
+    /// Whether [`Self::next`] must be called although no disk operation has ended.
+    #[inline]
+    pub(super) fn is_due(&self) -> bool {
+        self.rereads.is_due()
     }
 
     pub(super) fn page_arrived(&mut self, page: u32) {
@@ -45,13 +84,13 @@ impl Reads {
         out: &mut Vec<Output>,
     ) -> Option<Completion> {
         loop {
-            let (read, done) = self.ready.pop_front()?;
+            let (read, done) = self.ready.pop_front().or_else(|| self.rereads.next(ios, out))?;
             if let Some(page) = checksums.awaited(read.pinned) {
                 self.waiting.entry(page).or_default().push((read, done));
                 continue;
             }
             let completion = match read.purpose {
-                Purpose::Merge(extent) => Some(Completion::MergeRead { extent, done }),
+                Purpose::Merge(extent) => Some(Completion::MergeRead { extent, data: done }),
                 Purpose::Request { op, at, mode } => owner(op).and_then(|owner| {
                     let verdict = judge(checksums, owner, &read, done, mode);
                     if verdict.is_none()
@@ -59,13 +98,14 @@ impl Reads {
                     {
                         let mode = ReadMode::Serve { retries: retries - 1 };
                         let purpose = Purpose::Request { op, at, mode };
-                        begin(purpose, read.span, read.pinned, checksums, space, ios, out);
+                        let again =
+                            prepare(purpose, read.span, read.pinned, checksums, space, ios, out);
+                        self.submit(again, ios, out);
                     }
                     Some(Completion::Read { op, at, verdict: verdict? })
                 }),
                 Purpose::Check { op, at, key, trust } => owner(op).map(|owner| {
-                    let data = done.as_ref().ok().map(Buf::as_slice);
-                    let mut blocks = checksums.inspect(read.ticket, read.span, data, key);
+                    let mut blocks = inspect(checksums, &read, &done, key);
                     if trust {
                         checksums.trust(owner, read.ticket, read.span, &mut blocks);
                     }
@@ -81,8 +121,8 @@ impl Reads {
     }
 }
 
-/// Submits a read; see [`DataRead`].
-pub(super) fn begin(
+/// Pins the extents of a read and requests its checksums; see [`DataRead`].
+pub(super) fn prepare(
     purpose: Purpose,
     span: (u64, u64),
     pinned: (u64, u64),
@@ -90,10 +130,36 @@ pub(super) fn begin(
     space: &mut Space,
     ios: &mut InFlight,
     out: &mut Vec<Output>,
-) {
+) -> DataRead {
     space.pin(pinned);
     let ticket = checksums.read_begins(pinned, ios, out);
-    out.push(ios.read(Io::Read(DataRead { purpose, span, pinned, ticket }), span));
+    DataRead { purpose, span, pinned, ticket }
+}
+
+/// Checks that a read returned `len` bytes. A short or missing buffer violates the contract of
+/// [`crate::IoResult`].
+fn whole(done: Result<(), i32>, buf: Option<Buf>, len: u64) -> Result<Buf, i32> {
+    done?;
+    buf.filter(|buf| buf.len() as u64 == len).ok_or(EIO)
+}
+
+/// The state of each block of a read.
+fn inspect(
+    checksums: &mut ChecksumTable,
+    read: &DataRead,
+    done: &DiskData,
+    key: EngineInstance,
+) -> Vec<Block> {
+    if done.unreadable.is_empty() {
+        return checksums.inspect(read.ticket, read.span, Some(done.data.as_slice()), key);
+    }
+    let mut blocks = Vec::new();
+    for (index, bytes) in (0..).zip(done.data.as_slice().chunks(BLOCK as usize)) {
+        let within = index * BLOCK;
+        let data = done.errno_at(within).is_none().then_some(bytes);
+        blocks.extend(checksums.inspect(read.ticket, (read.span.0 + within, BLOCK), data, key));
+    }
+    blocks
 }
 
 /// Verifies the data of a read. Returns `None` if the read should be repeated.
@@ -101,13 +167,12 @@ fn judge(
     checksums: &mut ChecksumTable,
     owner: ReplicaIndex,
     read: &DataRead,
-    done: Result<Buf, i32>,
+    DiskData { data, unreadable }: DiskData,
     mode: ReadMode,
 ) -> Option<Verdict> {
-    let data = match done {
-        Ok(data) => data,
-        Err(errno) => return Some(Verdict::Unreadable(errno)),
-    };
+    if let Some(first) = unreadable.first() {
+        return Some(Verdict::Unreadable(*first));
+    }
     let crcs = BlockCrcs::of(data.as_slice());
     let found = checksums.verify(read.ticket, read.span.0, data.as_slice(), &crcs);
     if found.inconclusive && matches!(mode, ReadMode::Serve { retries: 1.. }) {

@@ -1,14 +1,14 @@
 //! Check requests, which report the state of each block of a region
 //! (docs/decisions/0091-checks-and-lost-blocks.md).
 
-use types::{BLOCK, Buf, REGION, in_bounds};
+use types::{BLOCK, REGION, in_bounds};
 use wire::{Block, Digest, Reply, WireError};
 
 use super::op::{Check, OpKind, Scope};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::{Event, Output};
 use crate::format::layout::{Region, ReplicaIndex, Version};
-use crate::pool::Pool;
+use crate::pool::{DiskData, Pool};
 use crate::slab::Key;
 
 pub(super) fn begin(
@@ -28,6 +28,7 @@ pub(super) fn begin(
     if !in_bounds(offset, len, size) || offset % REGION + len > REGION {
         return Err(invalid("offset or length of a check"));
     }
+    pool.clear_suspect(caller.replica, offset);
 
     let mut blocks = Vec::new();
     // Each read is an offset in the request, and a span of the pool.
@@ -46,8 +47,7 @@ pub(super) fn begin(
         }
     }
 
-    let key =
-        sessions.begin(caller, OpKind::Check(Check { scope, instance: caller.instance, blocks }));
+    let key = sessions.begin(caller, OpKind::Check(Check { scope, blocks }));
     for (within, span) in reads {
         sessions.submitted(key, 1);
         pool.check(key, within as u32, span, caller.instance, scope.trust, out);
@@ -93,40 +93,33 @@ pub(super) fn read_ended(
     key: Key,
     within: u32,
     found: &[Block],
-    data: &Result<Buf, i32>,
+    data: &DiskData,
     out: &mut Vec<Output>,
 ) {
+    let is_awaited = sessions.is_awaited(key);
     let Some(op) = sessions.op_mut(key) else { return };
     op.io_ended();
     let index = op.replica();
     let OpKind::Check(check) = op.kind_mut() else { return };
     check.blocks[within as usize / BLOCK as usize..][..found.len()].copy_from_slice(found);
-    let Check { scope, instance, .. } = *check;
+    let scope = check.scope;
 
     let replica = pool.state().replica(index);
     let version = replica.and_then(|replica| replica.version(scope.snapshot));
-    let Some((replica, (version, _))) = replica.zip(version) else {
+    let Some((replica, _)) = replica.zip(version) else {
         op.fail(WireError::NoSnapshot);
         return try_finish(pool, sessions, key, out);
     };
     let replica = replica.attrs().replica;
-    for (block, within) in found.iter().zip((within..).step_by(BLOCK as usize)) {
-        let offset = scope.offset + u64::from(within);
-        match (block, data) {
-            // A disk error does not say which block is bad.
-            (_, Err(_)) if found.len() > 1 => {
-                if let Some(span) = pool.span(index, version, offset, BLOCK) {
-                    sessions.submitted(key, 1);
-                    pool.check(key, within, span, instance, scope.trust, out);
-                }
-            }
-            (_, &Err(errno)) => {
-                out.push(Output::Event(Event::ReadError { replica, offset, errno }))
-            }
-            (Block::Damaged { .. }, _) => {
-                out.push(Output::Event(Event::ChecksumMismatch { replica, offset }));
-            }
-            _ => {}
+    for (block, in_read) in found.iter().zip((0..).step_by(BLOCK as usize)) {
+        let Block::Damaged { .. } = block else { continue };
+        let offset = scope.offset + u64::from(within) + in_read;
+        out.push(Output::Event(match data.errno_at(in_read) {
+            Some(errno) => Event::ReadError { replica, offset, errno },
+            None => Event::ChecksumMismatch { replica, offset },
+        }));
+        if !is_awaited {
+            pool.suspect(index, offset);
         }
     }
     try_finish(pool, sessions, key, out);

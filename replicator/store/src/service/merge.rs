@@ -9,8 +9,8 @@
 //! not change any content. A merge therefore needs no write-intent record, session or free extent,
 //! and can be aborted at any point.
 //!
-//! An unreadable block of a base is marked as lost in the redirect extent ([`super::salvage`]).
-//! Reads of it keep failing until it is rewritten.
+//! An unreadable block of a base is marked as lost in the redirect extent.
+//! Reads of it keep failing until it is rewritten, or repaired from another replica.
 //!
 //! Merging a sparse extent fills its holes with zeros. That happens only if the pool has too many,
 //! or if a writer had to wait in it (docs/decisions/0070-sparse-extents.md).
@@ -33,18 +33,17 @@ use types::{BLOCK, Buf, BufMut, Instant, REGION};
 use wire::{Reply, WireError};
 
 use super::backlog::{Backlog, Direction, Goal, is_too_sparse};
-use super::salvage::Salvage;
 use super::sessions::Sessions;
 use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{FamilyIndex, LogicalExtent, MAX_SPARSE, PhysicalExtent, ReplicaIndex};
-use crate::format::lost::relocate;
+use crate::format::lost::{mark_lost, relocate};
 use crate::format::record::Change;
-use crate::pool::{Demand, EIO, FamilyExtent, Pool, RecordSeq};
+use crate::pool::{Demand, DiskData, FamilyExtent, Pool, RecordSeq};
 use crate::slab::Key;
 use crate::state::{Family, RedirectExtent};
 
 /// The longest delay between rounds. It also applies before the first round, since writes may still
-/// fill the holes, and after a failed round.
+/// fill the holes.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 /// While the pool is in use, the delay is this multiple of the last round's duration.
 const DELAY_FACTOR: u32 = 19;
@@ -58,6 +57,8 @@ struct Merge {
     physical: Option<PhysicalExtent>,
     direction: Direction,
     stage: Stage,
+    /// The volume offset of the first block that could not be read.
+    damage: Option<u64>,
 }
 
 impl Merge {
@@ -74,8 +75,7 @@ impl Merge {
 enum Stage {
     /// A copy-back waits for [`Merges::record`] and [`Merges::readers`].
     Waiting,
-    /// Reading the source; block by block if it could not be read as a whole.
-    Reading(Option<Salvage>),
+    Reading,
     Filling {
         writes: u32,
     },
@@ -113,15 +113,6 @@ pub(super) struct Merges {
     woken: VecDeque<Key>,
     merged: u64,
     copied_back: u64,
-    /// See [`PoolStats::merge_errno`].
-    errno: Option<i32>,
-}
-
-/// How far the read of a merge's source has come.
-enum SourceRead {
-    Complete(Buf),
-    /// The source could not be read as a whole, and more of its blocks have to be read one by one.
-    Salvaging(Salvage),
 }
 
 /// The replica that the records and events of a merge name. If a head can write to the extent, it is
@@ -142,14 +133,13 @@ impl Merges {
             merged_extents: self.merged,
             copied_back_extents: self.copied_back,
             merging: !self.round.is_empty() || self.backlog.is_due(pool),
-            merge_errno: self.errno,
             ..others
         }
     }
 
     /// Whether merges are about to free extents.
     pub(super) fn is_freeing(&self) -> bool {
-        self.backlog.is_wasteful() && self.errno.is_none()
+        self.backlog.is_wasteful()
     }
 
     pub(super) fn note_use(&mut self) {
@@ -286,12 +276,14 @@ impl Merges {
                 Stage::Waiting
             } else if let Some(base) = redirect.base {
                 pool.read_source(extent, base, layout.span(base), out);
-                Stage::Reading(None)
+                Stage::Reading
             } else {
                 fill(pool, extent, &redirect, &Buf::zeroed(layout.extent_size as usize), out)
             };
-            self.round
-                .insert(extent, Merge { physical: Some(redirect.physical), direction, stage });
+            self.round.insert(
+                extent,
+                Merge { physical: Some(redirect.physical), direction, stage, damage: None },
+            );
         }
         if self.round.values().any(|merge| merge.direction == Direction::Back) {
             self.record = pool.journal().last();
@@ -340,7 +332,7 @@ impl Merges {
             };
             if is_waiting && may_start {
                 pool.read_source(*extent, redirect.physical, written_span(pool, &redirect), out);
-                merge.stage = Stage::Reading(None);
+                merge.stage = Stage::Reading;
             }
             true
         });
@@ -365,9 +357,8 @@ impl Merges {
     pub(super) fn read_ended(
         &mut self,
         pool: &mut Pool,
-        sessions: &mut Sessions,
         extent: FamilyExtent,
-        done: Result<Buf, i32>,
+        source: DiskData,
         out: &mut Vec<Output>,
     ) {
         let Some(merge) = self.round.remove(&extent) else { return };
@@ -375,61 +366,35 @@ impl Merges {
         else {
             return;
         };
-        let Stage::Reading(salvage) = merge.stage else { return };
+        let Stage::Reading = merge.stage else { return };
         let layout = *pool.state().layout();
-        let (from, (start, len)) = match merge.direction {
-            Direction::Forward => (base, layout.span(base)),
-            Direction::Back => (redirect.physical, written_span(pool, &redirect)),
+        let (start, _) = match merge.direction {
+            Direction::Forward => layout.span(base),
+            Direction::Back => written_span(pool, &redirect),
         };
-        let source = match (salvage, done) {
-            // The data is not verified here. The copy inherits the source's checksums, so
-            // a later read detects any corruption. As for all data, the exception is a power loss
-            // while the region is in an open era (see `ChecksumTable`).
-            (None, Ok(data)) => SourceRead::Complete(data),
-            (None, Err(_)) => SourceRead::Salvaging(Salvage::new(start, len)),
-            (Some(mut salvage), done) => match salvage.read(done) {
-                Ok(false) => SourceRead::Salvaging(salvage),
-                Ok(true) => {
-                    let (data, lost) = salvage.finish(pool.secret());
-                    if let Some(within) = lost
-                        && let Some(family) = pool.state().family(extent.0)
-                    {
-                        let replica = pool.state()[user(family, &redirect)].attrs().replica;
-                        let first = layout.physical_at(start).1;
-                        let offset = u64::from(extent.1.0) * layout.extent_size + first + within;
-                        out.push(Output::Event(Event::ReadError { replica, offset, errno: EIO }));
-                    }
-                    SourceRead::Complete(data)
-                }
-                // The whole disk is unreadable at the moment. That is not a failed write (R13), so
-                // waiting requests may be retried.
-                Err(errno) => {
-                    self.errno = Some(errno);
-                    let reason = format!("cannot read snapshot data for a merge: errno {errno}");
-                    self.refuse(pool, sessions, &WireError::Refused { reason }, out);
-                    if self.round.is_empty() {
-                        self.sleep(pool, MAX_DELAY, out);
-                    }
-                    return;
-                }
-            },
+        let mut damage = None;
+        if let Some(bad) = source.unreadable.first()
+            && let Some(family) = pool.state().family(extent.0)
+        {
+            let replica = pool.state()[user(family, &redirect)].attrs().replica;
+            let first = layout.physical_at(start).1;
+            let offset = u64::from(extent.1.0) * layout.extent_size + first + bad.within;
+            out.push(Output::Event(Event::ReadError { replica, offset, errno: bad.errno }));
+            damage = Some(offset);
+        }
+        // The data is not verified here. The copy inherits the source's checksums, so
+        // a later read detects any corruption. As for all data, the exception is a power loss
+        // while the region is in an open era (see `ChecksumTable`).
+        let data = with_markers(pool, source, start);
+        let stage = if merge.direction == Direction::Back {
+            copy_back(pool, extent, &redirect, base, data, out)
+        } else {
+            let to = layout.extent_offset(redirect.physical);
+            let data = without_holes(pool, extent.0, &redirect, data);
+            let data = relocate(data, pool.secret(), start, to);
+            fill(pool, extent, &redirect, &data, out)
         };
-        let stage = match source {
-            SourceRead::Complete(data) if merge.direction == Direction::Back => {
-                copy_back(pool, extent, &redirect, base, data, out)
-            }
-            SourceRead::Complete(data) => {
-                let to = layout.extent_offset(redirect.physical);
-                let data = without_holes(pool, extent.0, &redirect, data);
-                let data = relocate(data, pool.secret(), start, to);
-                fill(pool, extent, &redirect, &data, out)
-            }
-            SourceRead::Salvaging(salvage) => {
-                pool.read_source(extent, from, (salvage.next(), BLOCK), out);
-                Stage::Reading(Some(salvage))
-            }
-        };
-        self.round.insert(extent, Merge { stage, ..merge });
+        self.round.insert(extent, Merge { stage, damage, ..merge });
     }
 
     /// A write of a merge ended.
@@ -460,12 +425,28 @@ impl Merges {
                     pool.commit_merge(index, &redirect);
                 }
                 self.merged += 1;
-                self.errno = None;
+                // A repair before this point could have missed the copy.
+                if let Some(offset) = merge.damage {
+                    pool.suspect(index, offset);
+                }
             }
             merge.stage = Stage::Filled;
             !confirmed
         });
     }
+}
+
+/// The data that were read at pool offset `start`, with the marker of a lost block for each unreadable one.
+fn with_markers(pool: &Pool, source: DiskData, start: u64) -> Buf {
+    if source.unreadable.is_empty() {
+        return source.data;
+    }
+    let mut data = BufMut::copy_of(source.data.as_slice());
+    for bad in &source.unreadable {
+        let block = &mut data.as_mut_slice()[bad.within as usize..][..BLOCK as usize];
+        mark_lost(block, pool.secret(), start + bad.within);
+    }
+    data.freeze()
 }
 
 /// Returns `base` with zeros in its own holes, where the disk has a previous owner's data (R23).

@@ -21,7 +21,6 @@ mod query;
 mod read;
 mod repair;
 mod revert;
-mod salvage;
 mod sessions;
 mod shutdown;
 mod streams;
@@ -92,11 +91,7 @@ impl Service {
                 if let Some(completion) = pool.complete(id, result, out) {
                     self.completed(pool, completion, out);
                 }
-                while let Some(read) =
-                    pool.next_read(|key| self.sessions.op(key).map(Op::replica), out)
-                {
-                    self.completed(pool, read, out);
-                }
+                self.finish_reads(pool, out);
             }
             Input::Admin { op, admin: Admin::Probe } if pool.failed().is_none() => {
                 out.push(pool.probe(op))
@@ -125,6 +120,17 @@ impl Service {
         }
         if pool.failed().is_none() {
             self.pump(pool, out);
+            while pool.is_read_due() {
+                self.finish_reads(pool, out);
+                self.pump(pool, out);
+            }
+        }
+    }
+
+    #[inline]
+    fn finish_reads(&mut self, pool: &mut Pool, out: &mut Vec<Output>) {
+        while let Some(read) = pool.next_read(|key| self.sessions.op(key).map(Op::replica), out) {
+            self.completed(pool, read, out);
         }
     }
 
@@ -233,12 +239,9 @@ impl Service {
             Request::Seal => sessions.seal(pool, caller, out),
             Request::Ping => {
                 let available = pool.space().available(pool.state(), caller.replica);
-                sessions.reply(
-                    pool,
-                    caller,
-                    Reply::Pong { stalled_ms: pool.stalled_ms(), available },
-                    out,
-                );
+                let suspect = pool.suspects(caller.replica).next();
+                let pong = Reply::Pong { stalled_ms: pool.stalled_ms(), available, suspect };
+                sessions.reply(pool, caller, pong, out);
             }
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
             Request::Intents { above, first } => sessions.reply(
@@ -287,13 +290,14 @@ impl Service {
             }
             Completion::Check { op, at, blocks, data } => match sessions.op(op).map(Op::kind) {
                 Some(OpKind::Repair(_)) => {
-                    repair::read_ended(pool, sessions, op, blocks[0], data.as_ref().ok(), out)
+                    let old = data.unreadable.is_empty().then_some(&data.data);
+                    repair::read_ended(pool, sessions, op, blocks[0], old, out)
                 }
                 _ => check::read_ended(pool, sessions, op, at, &blocks, &data, out),
             },
             Completion::Repair { op } => sessions.finish(pool, op, Reply::Done, out),
-            Completion::MergeRead { extent, done } => {
-                self.merges.read_ended(pool, sessions, extent, done, out)
+            Completion::MergeRead { extent, data } => {
+                self.merges.read_ended(pool, extent, data, out)
             }
             Completion::MergeWrite { extent } => self.merges.write_ended(extent),
             Completion::Progress => {

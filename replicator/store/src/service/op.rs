@@ -1,6 +1,6 @@
 //! The progress of a request that could not be answered immediately.
 
-use types::{Buf, EngineInstance, EraStamp, SnapshotId};
+use types::{Buf, EraStamp, SnapshotId};
 use wire::{Block, WireError};
 
 use super::gather::{Hashes, ReadData};
@@ -69,8 +69,6 @@ pub(super) struct Scope {
 #[derive(Debug)]
 pub(super) struct Check {
     pub(super) scope: Scope,
-    /// The key of the hashes.
-    pub(super) instance: EngineInstance,
     /// Empty if all are shared.
     pub(super) blocks: Vec<Block>,
 }

@@ -156,10 +156,14 @@ pub(super) fn ended(
             Verdict::Mismatch(within) => {
                 let offset = offset + within as u64;
                 op.fail(WireError::Checksum { offset });
+                pool.suspect(op.replica(), offset);
                 out.push(Output::Event(Event::ChecksumMismatch { replica, offset }));
             }
-            Verdict::Unreadable(errno) => {
+            Verdict::Unreadable(bad) => {
+                let offset = offset + bad.within;
+                let errno = bad.errno;
                 op.fail(WireError::Disk { errno });
+                pool.suspect(op.replica(), offset);
                 out.push(Output::Event(Event::ReadError { replica, offset, errno }));
             }
         }

@@ -232,16 +232,15 @@ fn a_write_to_a_full_pool_waits_for_the_space_of_a_dropped_snapshot() {
 }
 
 #[test]
-fn the_read_error_of_a_merge_is_reported_until_a_merge_succeeds() {
+fn a_merge_records_no_loss_while_the_whole_disk_is_unreadable() {
     let (mut node, _) = chain();
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
     drop_snapshot(&mut node, 1);
     node.merge();
-    let stats = node.store.stats();
-    assert_eq!((stats.merge_errno, stats.merging), (Some(5), true));
+    assert_eq!(node.events, [store::Event::PoolFailed { errno: 5 }]);
 
-    node.heal();
-    node.pass(60_000);
-    assert_eq!(merges(&mut node), [0, 1, 0]);
-    assert_eq!(node.store.stats().merge_errno, None);
+    let mut node = node.restart(2);
+    let (session, _) = node.attach(1, 2, Role::Engine);
+    node.merge();
+    assert_eq!(start(&mut node, session), [1, 2, 1]);
 }

@@ -1,5 +1,6 @@
 //! Checks, repairs, lost blocks, and the checksums after a restart (decisions 91 and 92).
 
+mod bad_sectors;
 mod requests;
 mod unverified;
 

@@ -7,7 +7,7 @@ pub use kit::ids::{CLUSTER, POOL, boot, incarnation, instance, process, replica,
 use store::{
     Admin, Event, Input, IoId, IoResult, OpenError, OpenOptions, Output, SessionId, Store,
 };
-use types::{Buf, Era, Instant, crc32c};
+use types::{BLOCK, Buf, Era, Instant, crc32c};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use crate::disk::SimDisk;
@@ -62,8 +62,12 @@ pub struct Node {
     pub last: Vec<Output>,
     /// Returns the errno with which an operation should fail, if any.
     pub fault: Option<fn(&DiskOp) -> Option<i32>>,
-    /// Reads of this pool offset fail.
-    bad_sector: Option<u64>,
+    /// How long the read of a bad sector takes. The disk does nothing else meanwhile.
+    pub read_error_delay: std::time::Duration,
+    /// The number of requests that have met a bad sector. Adjacent reads are merged into one request.
+    pub failed_requests: u32,
+    /// The reads of a failed request that have yet to complete.
+    failing: Vec<IoId>,
     next: u64,
     /// The start of the data area, taken as the lowest offset that was ever zeroed.
     data_start: u64,
@@ -100,7 +104,9 @@ impl Node {
                 timers: Vec::new(),
                 last: Vec::new(),
                 fault: None,
-                bad_sector: None,
+                read_error_delay: std::time::Duration::ZERO,
+                failed_requests: 0,
+                failing: Vec::new(),
                 next: 1 << 32,
                 data_start: u64::MAX,
             }),
@@ -164,9 +170,9 @@ impl Node {
         self.fault = Some(fault);
     }
 
-    /// From now on, reads that include this pool offset fail.
+    /// Reads that include this pool offset fail until it is written.
     pub fn fail_reads_of(&mut self, offset: u64) {
-        self.bad_sector = Some(offset);
+        self.disk.blocks.unreadable.insert((offset / BLOCK) as u32);
     }
 
     pub fn heal(&mut self) {
@@ -186,15 +192,34 @@ impl Node {
         self.in_flight.extend(held);
     }
 
+    /// Whether the operation `at` is part of a read request that includes a bad sector.
+    fn meets_bad_sector(&mut self, at: usize) -> bool {
+        let id = self.in_flight[at].id;
+        let is_read = matches!(self.in_flight[at].op, DiskOp::Read { .. });
+        if is_read && !self.disk.blocks.unreadable.is_empty() && !self.failing.contains(&id) {
+            let reads = Vec::from_iter(self.in_flight.iter().map(|io| match io.op {
+                DiskOp::Read { offset, len } => offset..offset + u64::from(len),
+                _ => 0..0,
+            }));
+            let request = kit::read_errors::merged_with(&reads, at);
+            let mut ranges = request.iter().map(|index| &reads[*index]);
+            if ranges
+                .any(|range| !self.disk.blocks.is_readable(range.start, range.end - range.start))
+            {
+                self.failing.extend(request.iter().map(|index| self.in_flight[*index].id));
+                self.failed_requests += 1;
+                self.now = self.now.after(self.read_error_delay);
+            }
+        }
+        self.failing.extract_if(.., |failing| *failing == id).count() > 0
+    }
+
     /// Completes one disk operation.
     pub fn complete(&mut self, at: usize) {
+        let is_bad = self.meets_bad_sector(at);
         let InFlight { id, op } = self.in_flight.remove(at);
-        let is_bad = |offset: u64, len: u32| {
-            self.bad_sector.is_some_and(|bad| (offset..offset + u64::from(len)).contains(&bad))
-                || !self.disk.blocks.is_readable(offset, len.into())
-        };
         let fault = match op {
-            DiskOp::Read { offset, len } if is_bad(offset, len) => Some(5),
+            DiskOp::Read { .. } if is_bad => Some(5),
             _ => self.fault.and_then(|fault| fault(&op)),
         };
         let result = match (op, fault) {

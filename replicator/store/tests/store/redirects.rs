@@ -435,9 +435,13 @@ fn at_the_redirect_limit_a_write_needs_a_merge_and_a_disk_outage_loses_nothing()
         assert_eq!(node.write(session, n % extents * EXTENT, filled(BLOCK, 2), 1), Reply::Done);
     }
     node.fail(|op| matches!(op, DiskOp::Read { .. }).then_some(5));
-    let reply = node.write(session, SIZE - BLOCK, filled(BLOCK, 2), 1);
-    assert!(matches!(reply, Reply::Failed(WireError::Refused { .. })), "{reply:?}");
-    node.heal();
+    let seq = node.send(session, write(SIZE - BLOCK, filled(BLOCK, 2), 1));
+    node.complete_all();
+    assert_eq!(node.take(session, seq), None);
+    assert_eq!(node.events, [store::Event::PoolFailed { errno: 5 }]);
+
+    let mut node = node.restart(1);
+    let (session, _) = node.attach(1, 2, Role::Engine);
     assert_eq!(node.write(session, SIZE - BLOCK, filled(BLOCK, 2), 1), Reply::Done);
     assert!(node.events.is_empty() && node.store.stats().redirect_extents <= limit);
     assert_eq!(start_of_reopened(node.restart(1)), [2, 1, 1]);

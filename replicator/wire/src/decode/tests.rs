@@ -80,7 +80,7 @@ fn samples() -> Vec<Frame> {
     let replies = [
         Reply::Sealed(info),
         Reply::Done,
-        Reply::Pong { stalled_ms: 7000, available: 1 << 40 },
+        Reply::Pong { stalled_ms: 7000, available: 1 << 40, suspect: None },
         Reply::Dirty {
             since: Some(SyncPoint { epoch: Epoch(3), number: 12 }),
             regions: vec![(1, u64::MAX - 1), (9, 2)],
@@ -266,6 +266,10 @@ fn checks_and_repairs_decode() {
     frames.extend(
         [blocks, Vec::new()].map(|blocks| Frame::Reply { seq: 1, reply: Reply::Blocks(blocks) }),
     );
+    for suspect in [Some(0), Some(9)] {
+        let reply = Reply::Pong { stalled_ms: 0, available: 0, suspect };
+        frames.push(Frame::Reply { seq: 1, reply });
+    }
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();
     assert_eq!(run(&bytes, 100), Ok(frames));
 }

@@ -36,6 +36,7 @@ impl World {
                 self.close_on_request(at);
                 let _ = answer.send(Ok(()));
             }
+            Command::Suspects { answer } => self.query(at, answer, Store::suspects),
             Command::Unverified { answer } => self.query(at, answer, Store::unverified),
             Command::Replicas { answer } => self.query(at, answer, Store::replicas),
             Command::ReplicasAmong { ids, answer } => {

@@ -102,6 +102,10 @@ impl World {
                     self.remember_snapshot(volume, (job.snapshot, taken.epoch), &taken.replicas);
                 }
             }
+            Output::ComparisonFailed { ticket, node } => {
+                let Some((_, answer)) = pending.compares.remove(ticket) else { return };
+                let _ = answer.send(Err(DataError::ComparisonFailed(*node)));
+            }
             Output::Compared { ticket, result } => {
                 let Some((bytes, answer)) = pending.compares.remove(ticket) else { return };
                 let _ = answer.send(result.clone().ok_or(DataError::Comparison));

@@ -1,6 +1,6 @@
 //! Starts the checks that no engine starts by itself (docs/decisions/0091-checks-and-lost-blocks.md). It
-//! scrubs detached volumes, has their unverified blocks checked, and has recorded losses checked again,
-//! because the blocks may have been overwritten, or another replica may have returned. It also has the
+//! scrubs detached volumes, has their unverified or damaged blocks checked, and has recorded losses checked
+//! again, because the blocks may have been overwritten, or another replica may have returned. It also has the
 //! bytes checked in which losses are suspected or unlisted (docs/decisions/0123-reports-of-lost-blocks.md).
 //!
 //! None of its state is stored. A scrub that is due when the daemon restarts waits for its next turn.
@@ -104,6 +104,7 @@ async fn check_detached(attacher: &Attacher) {
         }
 
         let unverified = statistics::unverified(&attacher.pools).await;
+        let mut suspects = statistics::suspects(&attacher.pools).await;
         for (volume, record) in records {
             let turn =
                 scrub_turn(volume, attacher.node.config.scrub, crate::clock::unix_time().as_secs());
@@ -123,9 +124,9 @@ async fn check_detached(attacher: &Attacher) {
                 known.turn = turn;
                 known.scrub_from.get_or_insert(0);
             }
-            if let Err(status) =
-                check(attacher, volume, known, unverified.contains_key(&volume)).await
-            {
+            let is_unverified = unverified.contains_key(&volume);
+            let suspects = suspects.remove(&volume).unwrap_or_default();
+            if let Err(status) = check(attacher, volume, known, is_unverified, suspects).await {
                 tracing::info!(%volume, error = status.message(), "a detached volume was not checked completely");
                 known.since = Instant::now();
             }
@@ -133,12 +134,14 @@ async fn check_detached(attacher: &Attacher) {
     }
 }
 
-/// Attaches a detached volume for the checks that are due, if any.
+/// Attaches a detached volume for the checks that are due, if any. `suspects` are the regions in which a
+/// backup or a merge has met damage.
 async fn check(
     attacher: &Attacher,
     volume: VolumeId,
     known: &mut Detached,
     is_unverified: bool,
+    suspects: Vec<u32>,
 ) -> Result<(), Status> {
     let state = attacher.node.meta.state();
     let is_idle =
@@ -162,6 +165,7 @@ async fn check(
     if !is_responsible || known.rechecked.as_ref() == Some(&situation) {
         regions.clear();
     }
+    regions.extend(suspects);
     let delay = SCRUB_DELAY.min(attacher.node.config.scrub);
     let is_scrub_due = known.scrub_from.is_some() && known.idle_since.elapsed() >= delay;
     let is_search_due = is_responsible && !state.bytes_to_check(record).is_empty();

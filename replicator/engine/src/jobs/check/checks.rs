@@ -4,7 +4,7 @@ use super::region::{Next, RegionCheck, Tally, participants};
 use super::scrub::{Scrub, is_background};
 use super::verification::Verification;
 use crate::api::{CompareResult, Output};
-use crate::core::{Answer, Context, Core, Event, Job, LockOwner, Mask};
+use crate::core::{Answer, Context, Core, Event, HUNG_DISK, Job, LockOwner, Mask};
 use core::ops::Range;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{LostBlocks, REGION};
@@ -14,6 +14,8 @@ const WINDOW: usize = 4;
 /// The most regions that wait for a check because of damage. Further ones are found again by the next read,
 /// or by the scrub.
 const MAX_SUSPECTS: usize = 1024;
+/// A pass fails once it has postponed this many checks without completing one.
+const MAX_POSTPONED: u32 = 16;
 
 /// Why a region is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +48,22 @@ struct Pass {
     members: Mask,
     /// The regions that have not been started yet.
     rest: Range<u32>,
+    /// The regions whose checks have yielded to a write, and have to be repeated.
+    postponed: BTreeSet<u32>,
+    /// How often that has happened since a check was completed.
+    setbacks: u32,
     result: CompareResult,
+}
+
+impl Pass {
+    /// A member that cannot take part any more.
+    fn lost_member(&self, core: &Core) -> Option<usize> {
+        self.members.iter().find(|index| {
+            let member = core.member(*index);
+            let is_hung = member.stalled_since.is_some_and(|since| core.waited(since) >= HUNG_DISK);
+            is_hung || !member.may_be_in_sync() || !member.is_healthy()
+        })
+    }
 }
 
 impl Checks {
@@ -90,24 +107,32 @@ impl Checks {
 
     fn begin_pass(&mut self, core: &Core, ticket: u64, bytes: &Range<u64>, members: Mask) {
         let result = CompareResult { replicas: members.len(), ..CompareResult::default() };
-        self.pass = Some(Pass { ticket, members, rest: regions(core, bytes), result });
+        let rest = regions(core, bytes);
+        self.pass =
+            Some(Pass { ticket, members, rest, postponed: BTreeSet::new(), setbacks: 0, result });
     }
 
     /// Starts as many checks as the windows allow, and ends the pass if it is complete.
     fn fill_windows(&mut self, core: &mut Core) {
         let members = participants(core);
+        // A check that has just yielded to a write would block the next one.
+        let is_stalled =
+            !core.which(|member| member.may_be_in_sync() && member.is_stalled()).is_empty();
         while self.count(Cause::Pass) < WINDOW
             && let Some(pass) = &mut self.pass
         {
             let of_pass = pass.members;
-            if members.is_none_or(|members| !of_pass.without(members).is_empty()) {
+            if members.is_none() || pass.lost_member(core).is_some() {
                 // The running checks of the pass end by themselves, or with their next answer.
                 if self.count(Cause::Pass) == 0 {
                     self.end_pass(core, false);
                 }
                 break;
             }
-            match pass.rest.next() {
+            if is_stalled && !pass.postponed.is_empty() {
+                break;
+            }
+            match pass.postponed.pop_first().or_else(|| pass.rest.next()) {
                 Some(region) => self.begin(core, Cause::Pass, region, members.unwrap_or(of_pass)),
                 None if self.count(Cause::Pass) == 0 => self.end_pass(core, true),
                 None => break,
@@ -115,7 +140,7 @@ impl Checks {
         }
         let Some(members) = members else { return };
 
-        while self.count(Cause::Suspect) < WINDOW {
+        while !is_stalled && self.count(Cause::Suspect) < WINDOW {
             let mut waiting = self.suspects.iter().copied();
             let Some(region) = waiting.find(|region| !self.is_checking(Cause::Suspect, *region))
             else {
@@ -136,12 +161,18 @@ impl Checks {
 
     /// Ends the pass and reports its result.
     fn end_pass(&mut self, core: &mut Core, complete: bool) {
-        let Some(Pass { ticket, result, .. }) = self.pass.take() else { return };
+        let Some(pass) = self.pass.take() else { return };
+        let lost_member = pass.lost_member(core).filter(|_| !complete && core.is_active());
+        let Pass { ticket, result, .. } = pass;
         let result = complete.then_some(result);
         self.scrub.compared(core, ticket, result.as_ref());
-        if !is_background(ticket) {
-            core.emit(Output::Compared { ticket, result });
+        if is_background(ticket) {
+            return;
         }
+        core.emit(match lost_member {
+            Some(index) => Output::ComparisonFailed { ticket, node: core.member(index).spec.node },
+            None => Output::Compared { ticket, result },
+        });
     }
 
     /// Records and reports a check that has covered all versions of its region.
@@ -160,8 +191,9 @@ impl Checks {
         self.scrub.count_different(different);
 
         if cause == Cause::Pass
-            && let Some(Pass { ticket, result, .. }) = &mut self.pass
+            && let Some(Pass { ticket, result, setbacks, .. }) = &mut self.pass
         {
+            *setbacks = 0;
             result.bytes += check.bytes().end - check.bytes().start;
             result.repaired += repaired.values().sum::<u64>();
             result.different += different;
@@ -295,9 +327,28 @@ fn proceed(cx: &mut impl Context<Checks>, id: u64, next: Next) {
     }
 }
 
+/// Ends a check that has taken too long, and repeats it when the disks work again. A slow disk may be about
+/// to report a bad sector.
+pub fn postpone(cx: &mut impl Context<Checks>, id: u64) {
+    let own = cx.own();
+    let Some((cause, check)) = own.running.get(&id) else { return };
+    match (cause, &mut own.pass) {
+        (Cause::Pass, Some(pass)) if pass.setbacks < MAX_POSTPONED => {
+            pass.setbacks += 1;
+            pass.postponed.insert(check.region());
+            return end(cx, id, false);
+        }
+        _ if own.suspects.len() < MAX_SUSPECTS => {
+            own.suspects.insert(check.region());
+        }
+        _ => {}
+    }
+    abort(cx, id);
+}
+
 /// Aborts a check, and with it its pass. Nothing is started before the next tick, so a check that cannot
 /// succeed does not spin.
-pub fn abort(cx: &mut impl Context<Checks>, id: u64) {
+fn abort(cx: &mut impl Context<Checks>, id: u64) {
     match cx.own().running.get(&id) {
         Some((Cause::Pass, _)) => abort_pass(cx),
         _ => end(cx, id, false),

@@ -11,6 +11,6 @@ mod scrub;
 mod verification;
 
 pub use checks::{
-    Checks, abort, abort_all, answered, isr_changed, listed, on_demand, range_granted, suspect,
+    Checks, abort_all, answered, isr_changed, listed, on_demand, postpone, range_granted, suspect,
     tick, unreadable,
 };

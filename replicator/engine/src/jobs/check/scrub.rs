@@ -5,9 +5,12 @@
 //! The scrub pauses during a resync. Each batch also waits, for a limited time, until there is no
 //! foreground I/O. The starting position depends on the epoch, so that a volume that is never
 //! attached for a whole pass is still covered eventually.
+//!
+//! A pass counts as finished only if it has covered every region of every replica. So the scrub waits for a
+//! replica that has left the ISR, whose bad sector may be the reason.
 
 use crate::api::{CompareResult, ScrubStatus};
-use crate::core::{Core, Member};
+use crate::core::{Core, Member, MemberState};
 use core::ops::Range;
 use core::time::Duration;
 use types::{Instant, REGION};
@@ -20,9 +23,10 @@ const MIN_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_BATCH: u64 = 64;
 /// A batch starts despite foreground I/O once it is this late.
 const IDLE_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The scrub continues without a replica that has been out of sync for this long.
+const ABSENCE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// How often an interrupted batch is tried before it is skipped. A disk that is slow to report a
-/// bad sector could otherwise block the scrub forever.
+/// How often an interrupted batch is tried before it is skipped, so that the rest is still scrubbed.
 const ATTEMPTS: u32 = 5;
 
 /// The position and schedule of the scrub.
@@ -39,6 +43,8 @@ pub struct Scrub {
     batch: u64,
     /// How many times in a row the batch was interrupted.
     cut_short: u32,
+    /// Whether this pass has skipped a batch or a replica.
+    has_gaps: bool,
     status: ScrubStatus,
 }
 
@@ -48,6 +54,14 @@ pub(super) const fn is_background(ticket: u64) -> bool {
 
 fn regions(core: &Core) -> u64 {
     core.config().size.div_ceil(REGION).max(1)
+}
+
+/// Whether a replica that the volume should have is outside the ISR.
+fn is_replica_absent(core: &Core) -> bool {
+    let is_absent = |member: &Member| {
+        !member.removed && !member.may_be_in_sync() && member.state != MemberState::Failed
+    };
+    !core.which(is_absent).is_empty()
 }
 
 /// The number of regions per batch, and the interval between batches.
@@ -94,6 +108,12 @@ impl Scrub {
         if held_up || !stable || sources.is_empty() {
             return None;
         }
+        if is_replica_absent(core) {
+            if !self.has_gaps && core.now().since(self.due) < ABSENCE_TIMEOUT {
+                return None;
+            }
+            self.has_gaps = true;
+        }
         let regions = regions(core);
         if self.next >= regions {
             self.next = 0;
@@ -114,11 +134,18 @@ impl Scrub {
                 return;
             }
             self.cut_short = 0;
+            self.has_gaps |= result.is_none();
             self.next += self.batch;
             self.left = self.left.saturating_sub(self.batch);
-            self.left == 0
+            if self.left == 0 {
+                self.left = regions(core);
+                !core::mem::take(&mut self.has_gaps)
+            } else {
+                false
+            }
         } else {
             result.is_some_and(|result| result.bytes >= core.config().size)
+                && !is_replica_absent(core)
         };
         let status = &mut self.status;
         if let Some(result) = result {
@@ -126,9 +153,6 @@ impl Scrub {
         }
         if whole {
             status.finished = Some(core.now());
-            if is_background(ticket) {
-                self.left = regions(core);
-            }
         }
     }
 }

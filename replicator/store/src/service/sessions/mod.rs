@@ -267,7 +267,9 @@ impl Sessions {
     /// running.
     pub(super) fn forget(&mut self, id: SessionId) {
         let Some(session) = self.open.remove(&id) else { return };
-        for key in self.keys(|pending| pending.session == id && !pending.submitted) {
+        // The reads of a backup go on too, so that the damage that they find is reported.
+        let is_idle = |pending: &Pending| !pending.submitted && pending.op.io() == 0;
+        for key in self.keys(|pending| pending.session == id && is_idle(pending)) {
             self.pending.remove(key);
         }
         if let Some(replica) = self.replicas.get_mut(&session.replica) {

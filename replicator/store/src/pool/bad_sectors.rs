@@ -1,0 +1,69 @@
+//! The blocks that the disk has failed to read (docs/decisions/0122-slow-and-merged-read-errors.md).
+//!
+//! A disk may retry a bad sector for 30 s, and serve nothing else meanwhile. So a failure is remembered,
+//! and answers later reads of the block. It expires, because the sector may become readable again, and a
+//! write to the block ends it at once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use types::Instant;
+
+/// A failure is remembered for this multiple of the time that it took. That limits the share of its time
+/// that a disk spends on sectors that are known to be bad.
+const MEMORY_FACTOR: u32 = 15;
+const MAX_MEMORY: Duration = Duration::from_secs(3600);
+const MAX_BLOCKS: usize = 1 << 16;
+
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    errno: i32,
+    expires: Instant,
+}
+
+/// A block stays listed after its failure has expired, until it has been read.
+#[derive(Debug, Default)]
+pub(super) struct BadSectors {
+    /// By pool offset.
+    blocks: BTreeMap<u64, Failure>,
+    /// When the latest failure expires. The times of several failures add up.
+    horizon: Instant,
+}
+
+impl BadSectors {
+    pub(super) fn is_empty(&self) -> bool {
+        self.blocks.is_empty()
+    }
+
+    /// The pool offset of the first listed block in a span.
+    pub(super) fn first_in(&self, (offset, len): (u64, u64)) -> Option<u64> {
+        self.blocks.range(offset..offset + len).next().map(|(offset, _)| *offset)
+    }
+
+    /// The errno of the block at this pool offset, unless the disk has to be asked.
+    pub(super) fn errno(&self, offset: u64, now: Instant) -> Option<i32> {
+        let failure = self.blocks.get(&offset)?;
+        (now < failure.expires).then_some(failure.errno)
+    }
+
+    /// The read of the block at this pool offset, which `began` then, has failed `now`.
+    pub(super) fn failed(&mut self, offset: u64, errno: i32, began: Instant, now: Instant) {
+        let extended = self.horizon.max(now).after(now.since(began) * MEMORY_FACTOR);
+        self.horizon = extended.min(now.after(MAX_MEMORY));
+        if self.blocks.len() < MAX_BLOCKS || self.blocks.contains_key(&offset) {
+            self.blocks.insert(offset, Failure { errno, expires: self.horizon });
+        }
+    }
+
+    /// The block at this pool offset has been read.
+    pub(super) fn remove(&mut self, offset: u64) {
+        self.blocks.remove(&offset);
+    }
+
+    /// A write to this span has ended, which usually cures a bad sector.
+    pub(super) fn written(&mut self, (offset, len): (u64, u64)) {
+        for (_, failure) in self.blocks.range_mut(offset..offset + len) {
+            failure.expires = Instant::default();
+        }
+    }
+}

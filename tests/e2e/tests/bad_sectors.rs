@@ -1,0 +1,80 @@
+//! Bad sectors below the kernel's block layer, which merges adjacent reads and fails them together
+//! (decision 122).
+
+use client::api::CreateVolumeRequest;
+use e2e::{TIMEOUT, TestLab, holdfast, lab_with_disks};
+use lab::disk::{self, BadSector};
+use lab::witness::Witness;
+use std::path::PathBuf;
+use tokio::task::block_in_place;
+
+const WITNESS: Witness = Witness { stamp: u64::from_le_bytes(*b"bad disk") };
+
+/// The volume `data`, which is attached to node 1 and begins with [`WITNESS`].
+struct Damaged {
+    lab: TestLab,
+    id: String,
+    device: PathBuf,
+}
+
+impl Damaged {
+    /// It has a replica on each of `nodes`. On the last one, reads of one block fail after `seconds`.
+    async fn new(nodes: &[u64], seconds: u64) -> Self {
+        let lab = lab_with_disks(None).await.unwrap();
+        let request = CreateVolumeRequest {
+            name: "data".into(),
+            size_bytes: 16 << 20,
+            repl: nodes.len() as u32,
+            preferred_nodes: nodes.to_vec(),
+            ..CreateVolumeRequest::default()
+        };
+        let id = lab.client(1).unwrap().create_volume(request).await.unwrap().volume_id;
+        let attached = lab.local_client(1).unwrap().attach_volume(&id, "").await.unwrap();
+        let device = PathBuf::from(attached.device);
+        WITNESS.write(&device).unwrap();
+        let node = *nodes.last().unwrap();
+        let sector = BadSector::failing_after(seconds);
+        assert_eq!(lab.add_bad_sectors(node, &WITNESS.stamp.to_le_bytes(), sector).unwrap(), 1);
+        Self { lab, id, device }
+    }
+
+    /// The numbers of checked replicas, repaired blocks and lost blocks.
+    async fn scrub(&self) -> (u32, u64, u64) {
+        let client = self.lab.local_client(1).unwrap().with_deadline(TIMEOUT);
+        let found = client.compare_replicas(&self.id).await.unwrap();
+        (found.replicas, found.repaired_blocks, found.unrepairable_blocks)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scrub_repairs_a_sector_that_fails_after_7_seconds() {
+    let volume = Damaged::new(&[1, 2], 7).await;
+    assert_eq!(volume.scrub().await, (2, 1, 0));
+    // The flush that follows this write takes the repaired block to the medium, if nothing else has.
+    let other = std::fs::OpenOptions::new().write(true).open(&volume.device).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&other, &[1; 4096], 8 << 20).unwrap();
+    other.sync_all().unwrap();
+    let status = disk::status(&volume.lab.layout, 2).unwrap();
+    assert_eq!((status.bad_sectors, status.counters.failed_reads), (vec![], 2));
+    assert_eq!(volume.scrub().await, (2, 0, 0));
+}
+
+/// Moves the only replica, whose disk fails one block after `seconds`.
+async fn move_loses_one_block(seconds: u64) {
+    let volume = Damaged::new(&[2], seconds).await;
+    let arguments = ["replica", "move", "data", "--from", "2", "--to", "3", "--wait", "180"];
+    block_in_place(|| holdfast(&volume.lab, &arguments)).unwrap();
+    assert_eq!(volume.scrub().await.2, 1);
+    assert_eq!(WITNESS.unreadable_blocks(&volume.device).unwrap(), [Witness::MARKED]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_bad_sector_of_an_only_replica_costs_one_block() {
+    move_loses_one_block(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
+async fn move_ends_although_a_sector_fails_after_20_seconds() {
+    move_loses_one_block(20).await;
+}

@@ -2,7 +2,7 @@
 //! (decision 122).
 
 use client::api::CreateVolumeRequest;
-use e2e::{TIMEOUT, TestLab, holdfast, lab_with_disks};
+use e2e::{TIMEOUT, TestLab, eventually, holdfast, in_sync, lab_with_disks};
 use lab::disk::{self, BadSector};
 use lab::witness::Witness;
 use std::path::PathBuf;
@@ -20,6 +20,12 @@ struct Damaged {
 impl Damaged {
     /// It has a replica on each of `nodes`. On the last one, reads of one block fail after `seconds`.
     async fn new(nodes: &[u64], seconds: u64) -> Self {
+        let volume = Self::still_intact(nodes).await;
+        volume.add_bad_sector(*nodes.last().unwrap(), seconds);
+        volume
+    }
+
+    async fn still_intact(nodes: &[u64]) -> Self {
         let lab = lab_with_disks(None).await.unwrap();
         let request = CreateVolumeRequest {
             name: "data".into(),
@@ -32,10 +38,13 @@ impl Damaged {
         let attached = lab.local_client(1).unwrap().attach_volume(&id, "").await.unwrap();
         let device = PathBuf::from(attached.device);
         WITNESS.write(&device).unwrap();
-        let node = *nodes.last().unwrap();
-        let sector = BadSector::failing_after(seconds);
-        assert_eq!(lab.add_bad_sectors(node, &WITNESS.stamp.to_le_bytes(), sector).unwrap(), 1);
         Self { lab, id, device }
+    }
+
+    fn add_bad_sector(&self, node: u64, seconds: u64) {
+        let sector = BadSector::failing_after(seconds);
+        let added = self.lab.add_bad_sectors(node, &WITNESS.stamp.to_le_bytes(), sector);
+        assert_eq!(added.unwrap(), 1);
     }
 
     /// The numbers of checked replicas, repaired blocks and lost blocks.
@@ -56,6 +65,30 @@ async fn scrub_repairs_a_sector_that_fails_after_7_seconds() {
     other.sync_all().unwrap();
     let status = disk::status(&volume.lab.layout, 2).unwrap();
     assert_eq!((status.bad_sectors, status.counters.failed_reads), (vec![], 2));
+    assert_eq!(volume.scrub().await, (2, 0, 0));
+}
+
+/// The power cut takes the checksums of the region, which has just been written (R37).
+#[tokio::test(flavor = "multi_thread")]
+async fn sector_that_is_unreadable_after_a_power_cut_of_all_nodes_is_repaired() {
+    let volume = Damaged::still_intact(&[1, 2]).await;
+    let lab = &volume.lab;
+    for node in 1..=3 {
+        lab.cut_power(node, node).unwrap();
+    }
+    volume.add_bad_sector(1, 2);
+    for node in 1..=3 {
+        lab.set_disk(node, disk::Mode::Healthy).unwrap();
+        lab.start(node).unwrap();
+    }
+    lab.wait_ready(1..=3).await.unwrap();
+
+    let client = lab.local_client(1).unwrap();
+    let attach = async || Ok(client.attach_volume(&volume.id, "").await.is_ok());
+    eventually("the volume is attached again", attach).await.unwrap();
+    let device = PathBuf::from(client.get_attachment(&volume.id).await.unwrap().device);
+    assert_eq!(block_in_place(|| WITNESS.unreadable_blocks(&device)).unwrap(), [0; 0]);
+    in_sync(lab, 1, &volume.id).await.unwrap();
     assert_eq!(volume.scrub().await, (2, 0, 0));
 }
 

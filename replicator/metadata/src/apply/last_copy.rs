@@ -77,7 +77,8 @@ impl Change {
     /// Sets [`Volume::needs_scrub`], if the cluster version has it.
     pub(super) fn require_scrub(&mut self, state: &mut State, volume: VolumeId) -> Outcome {
         if state.version >= ClusterVersion::LAST_COPY {
-            self.volume(state, volume)?.needs_scrub = true;
+            let record = Volume { needs_scrub: true, ..find(state, volume)?.clone() };
+            self.put_volume(state, record);
         }
         OK
     }
@@ -117,7 +118,7 @@ impl Change {
         if found.isr_version != isr_version {
             return Err(isr_changed(found));
         }
-        self.volume(state, volume)?.needs_scrub = false;
+        self.put_volume(state, Volume { needs_scrub: false, ..found.clone() });
         OK
     }
 }

@@ -184,7 +184,12 @@ struct Mount {
 
 fn unmount(mount: &Mount) -> Result<()> {
     // Unmount lazily, so that users of a failed filesystem cannot block the removal.
-    exec::run("umount", &["--lazy", &mount.point.to_string_lossy()]).map(drop)
+    let unmounted = exec::run("umount", &["--lazy", &mount.point.to_string_lossy()]);
+    // With shared propagation, removing another mount may have removed this one.
+    if unmounted.is_err() && !mounts_below(&mount.point, &[])?.contains(mount) {
+        return Ok(());
+    }
+    unmounted.map(drop)
 }
 
 /// Mounts at or below `dir`, and mounts anywhere of `devices`, in mounting order.

@@ -24,6 +24,8 @@ use crate::process::wait_until;
 use crate::{exec, pool};
 use anyhow::{Context as _, Result, ensure};
 use model::Request;
+use nix::errno::Errno;
+use nix::unistd::{Whence, lseek};
 use std::ffi::OsString;
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -156,7 +158,8 @@ pub(crate) fn find_in_file(path: &Path, prefix: &[u8]) -> std::io::Result<Vec<u6
     let size = file.metadata()?.len();
     let mut buffer = vec![0; SEARCH_BYTES];
     let mut offsets = Vec::new();
-    for start in (0..size).step_by(SEARCH_BYTES) {
+    let mut searched = 0;
+    while let Some(start) = next_data(&file, searched)? {
         let length = SEARCH_BYTES.min((size - start) as usize);
         file.read_exact_at(&mut buffer[..length], start)?;
         for (index, block) in (0..).zip(buffer[..length].chunks(BLOCK as usize)) {
@@ -164,8 +167,18 @@ pub(crate) fn find_in_file(path: &Path, prefix: &[u8]) -> std::io::Result<Vec<u6
                 offsets.push(start + index * BLOCK);
             }
         }
+        searched = start + length as u64;
     }
     Ok(offsets)
+}
+
+/// The offset of the first block from `offset` on that is not a hole. Most of a pool's file is one.
+fn next_data(file: &fs::File, offset: u64) -> std::io::Result<Option<u64>> {
+    match lseek(file, offset.cast_signed(), Whence::SeekData) {
+        Ok(found) => Ok(Some(found.cast_unsigned() / BLOCK * BLOCK)),
+        Err(Errno::ENXIO) => Ok(None),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 fn send(layout: &Layout, disk: impl Into<DiskId>, request: Request) -> Result<Status> {

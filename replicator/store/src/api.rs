@@ -340,7 +340,7 @@ pub struct PoolStats {
     pub flushes: u64,
     /// Syncs of the device.
     pub syncs: u64,
-    /// Log blocks written, without their copies.
+    /// Log blocks written. One that is stored twice counts once.
     pub log_blocks: u64,
     /// Checkpoints completed since the pool was opened.
     pub checkpoints: u64,

@@ -9,8 +9,8 @@
 //!   checksums. The test verifies that wrong data comes only from such regions, which a resync
 //!   compares with another replica (R19).
 //! - `tail`: damage to the newest log blocks looks like a torn write, because no later block shows
-//!   that they were durable. In a redundant journal, which three seeds in four have, both copies of
-//!   the block must be damaged.
+//!   that they were durable. In a redundant journal, which three seeds in four have, the block's copy
+//!   must be damaged too.
 //!
 //! Two simultaneous faults are not covered.
 

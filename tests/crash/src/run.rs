@@ -196,6 +196,8 @@ impl Cuts {
         how: CheckOptions,
         depth: u32,
     ) -> Result<(), String> {
+        // At most one of the images has its own recovery cut, or the cost would be cubic in the steps.
+        let mut deeper = (depth > 0 && self.rng.one_in(2)).then(|| 1 + self.rng.index(steps.len()));
         for count in 1..=steps.len() {
             let mut base = image.clone();
             let pending = base.replay(steps, count);
@@ -212,7 +214,8 @@ impl Cuts {
                     let kept = cut.describe(&choice);
                     format!("{what}; a recovery was cut after {count} steps, keeping {kept}")
                 })?;
-                if depth > 0 && self.rng.one_in(32) {
+                if deeper.is_some_and(|step| count >= step) && self.rng.one_in(3) {
+                    deeper = None;
                     self.recut(&again, &opened.steps, model, how, depth - 1)?;
                 }
             }

@@ -56,7 +56,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/store/src/pool/journal", "io sync"),
     ("replicator/store/src/pool/space", "io"),
     ("replicator/store/src/pool/checksums", "io"),
-    ("replicator/store/src/recovery", "error format pool state"),
+    ("replicator/store/src/recovery", "api error format pool state"),
     ("replicator/store/src/service", "api error format pool slab state"),
     ("replicator/store/src/service/sessions", "op"),
 ];

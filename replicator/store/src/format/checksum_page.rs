@@ -51,7 +51,7 @@ fn valid_header(pool: PoolId, page: u32, block: &[u8]) -> Option<Header> {
     (ours && block_is_intact(block, CRC_AT)).then_some(header)
 }
 
-/// The condition of the two copies of a page.
+/// How the copies of a page compare.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Copies {
     Equal,

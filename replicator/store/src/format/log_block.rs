@@ -9,7 +9,7 @@
 //! but none of them claims that the missing block was durable. If one does, the missing block was
 //! corrupted later, and recovery refuses the pool instead of silently truncating the log.
 //!
-//! In a [redundant area](super::redundancy), a block is missing only if both of its copies are.
+//! In a [redundant area](super::redundancy), a block is missing only if its copy is missing too.
 
 use bytemuck::{Pod, Zeroable};
 use types::BLOCK;

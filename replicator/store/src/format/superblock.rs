@@ -13,12 +13,13 @@ use super::geometry::Geometry;
 use super::layout::{Area, FORMAT_VERSION, Generation, Layout, Lsn};
 use super::lost::MarkerSecret;
 use super::redundancy::{AreaFormat, LogArea};
-use crate::api::PoolFeature;
 use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
 /// The bits of [`Superblock::features`] that this build knows. docs/formats.md lists them.
 const KNOWN_FEATURES: u64 = 1 | 2;
+/// The bit of [`crate::PoolFeature::RedundantJournal`].
+pub(crate) const REDUNDANT_JOURNAL: u64 = 2;
 
 /// The on-disk form. Future formats may move any field except the magic, the version and the CRC.
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -94,7 +95,7 @@ pub(crate) enum Found {
 impl Superblock {
     /// The format of the active area.
     pub(crate) fn area_format(&self) -> AreaFormat {
-        if self.features & PoolFeature::RedundantJournal as u64 == 0 {
+        if self.features & REDUNDANT_JOURNAL == 0 {
             AreaFormat::Plain
         } else {
             AreaFormat::Redundant

@@ -43,7 +43,7 @@ impl CatalogWriter {
         &self.durable.bytes
     }
 
-    /// What both copies hold, unless an update is in progress.
+    /// What each copy holds, unless an update is in progress.
     pub(super) fn settled(&self) -> Option<&Catalog> {
         self.queue.is_empty().then_some(&self.durable)
     }

@@ -1,10 +1,11 @@
 //! The disk I/O that finds, repairs and marks damaged blocks (docs/decisions/0091-checks-and-lost-blocks.md).
 
-use types::{BLOCK, Buf, BufMut, EngineInstance, REGION, crc32c};
+use types::{BLOCK, Buf, BufMut, EngineInstance, Instant, REGION, crc32c};
 
 use super::Pool;
 use super::io::{Io, Purpose};
-use crate::api::Output;
+use super::scrub::{Parts, Scrub};
+use crate::api::{Event, Output};
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::ReplicaIndex;
 use crate::format::lost::mark_lost;
@@ -88,5 +89,29 @@ impl Pool {
         self.log_redirected(index, offset, &marker, &BlockCrcs::of(marker.as_slice()));
         // With a matching checksum, the marker would be served as data.
         self.write_in_place(op, index, offset, &marker, &BlockCrcs::unknown(), out)
+    }
+}
+
+/// Damaged metadata.
+impl Pool {
+    /// Reports the findings of recovery in the first step.
+    pub(crate) fn report_later(&mut self, events: Vec<Event>) {
+        self.scrub.report_later(events);
+    }
+
+    /// Starts [`crate::Admin::ScrubMetadata`].
+    pub(crate) fn scrub_metadata(&mut self, op: u64) {
+        self.scrub.request(op);
+    }
+
+    /// When a scrub that pauses continues.
+    pub(crate) fn scrub_timer(&self) -> Instant {
+        self.scrub.timer()
+    }
+
+    #[inline]
+    pub(super) fn scrub_and_parts(&mut self) -> (&mut Scrub, Parts<'_>) {
+        let Self { scrub, journal, catalog, checksums, growth, ios, now, .. } = self;
+        (scrub, Parts { journal, catalog, checksums, growth, ios, now: *now })
     }
 }

@@ -524,7 +524,8 @@ impl Pool {
             }
             Io::PageRead { page, part } => {
                 if matches!(&part, PageRead::Second(first) if first.is_some() != buf.is_some()) {
-                    self.repair_page(page, u32::from(buf.is_none()), out);
+                    let (_, mut parts) = self.scrub_and_parts();
+                    parts.repair_page(page, u32::from(buf.is_none()), out);
                 }
                 match self.checksums.page_read(page, part, buf, &mut self.ios) {
                     Some(next) => out.push(next),
@@ -537,7 +538,8 @@ impl Pool {
                 None
             }
             Io::ScrubRead => {
-                self.scrub_read_ended(buf.as_ref().map(Buf::as_slice), out);
+                let (scrub, mut parts) = self.scrub_and_parts();
+                scrub.read_ended(&mut parts, buf.as_ref().map(Buf::as_slice), out);
                 None
             }
             Io::MergeWrite { extent, to } => {
@@ -563,7 +565,7 @@ impl Pool {
                 self.scrub.probe_ended(done.is_ok());
                 out.push(Output::AdminDone { op, result: Ok(()) });
             }
-            Io::ScrubWrite => self.scrub_write_ended(),
+            Io::ScrubWrite => self.scrub.write_ended(),
             Io::Sync => {
                 self.syncs.end();
                 self.journal.sync_ended();
@@ -646,7 +648,8 @@ impl Pool {
         if !self.scrub.is_at_label() {
             self.growth.pump(&self.journal, &mut self.space, &mut self.ios, out);
         }
-        self.pump_scrub(out);
+        let (scrub, mut parts) = self.scrub_and_parts();
+        scrub.pump(&mut parts, out);
         self.checksums.evict();
         self.write_out.update_catch_ups(&self.checksums, self.now);
     }

@@ -15,15 +15,17 @@ use std::time::Duration;
 
 use types::{BLOCK, Buf, Instant};
 
-use super::Pool;
-use super::io::Io;
-use super::journal::JournalCheck;
+use super::catalog::CatalogWriter;
+use super::checksums::ChecksumTable;
+use super::growth::Growth;
+use super::io::{InFlight, Io};
+use super::journal::{Journal, JournalCheck};
 use crate::api::{Event, MetadataPart, Output};
 use crate::error::StoreError;
 use crate::format::catalog::Catalog;
 use crate::format::checksum_page::{Copies, compare_copies};
 use crate::format::label;
-use crate::format::layout::{Layout, PhysicalExtent};
+use crate::format::layout::PhysicalExtent;
 
 /// The most bytes in one read.
 const CHUNK: u64 = 256 << 10;
@@ -62,6 +64,16 @@ enum Stage {
         page: u32,
         singly_until: u32,
     },
+}
+
+/// The parts of a pool that know what its metadata should be, and that repair it.
+pub(super) struct Parts<'a> {
+    pub(super) journal: &'a mut Journal,
+    pub(super) catalog: &'a mut CatalogWriter,
+    pub(super) checksums: &'a mut ChecksumTable,
+    pub(super) growth: &'a Growth,
+    pub(super) ios: &'a mut InFlight,
+    pub(super) now: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -111,52 +123,52 @@ fn report(part: MetadataPart, out: &mut Vec<Output>) {
     out.push(Output::Event(Event::MetadataDamaged { part }));
 }
 
-impl Pool {
+impl Scrub {
     /// Reports the findings of recovery in the first step.
-    pub(crate) fn report_later(&mut self, events: Vec<Event>) {
-        self.scrub.unreported = events;
+    pub(super) fn report_later(&mut self, events: Vec<Event>) {
+        self.unreported = events;
     }
 
     /// Starts [`crate::Admin::ScrubMetadata`].
-    pub(crate) fn scrub_metadata(&mut self, op: u64) {
-        self.scrub.ops.push(op);
-        self.scrub.start();
+    pub(super) fn request(&mut self, op: u64) {
+        self.ops.push(op);
+        self.start();
     }
 
     /// When a scrub that pauses continues.
-    pub(crate) fn scrub_timer(&self) -> Instant {
-        self.scrub.resume
+    pub(super) fn timer(&self) -> Instant {
+        self.resume
     }
 
     /// Starts the next read, if one is due.
     #[inline]
-    pub(super) fn pump_scrub(&mut self, out: &mut Vec<Output>) {
-        if !self.scrub.unreported.is_empty() {
-            out.extend(self.scrub.unreported.drain(..).map(Output::Event));
+    pub(super) fn pump(&mut self, pool: &mut Parts<'_>, out: &mut Vec<Output>) {
+        if !self.unreported.is_empty() {
+            out.extend(self.unreported.drain(..).map(Output::Event));
         }
-        if !matches!(self.scrub.stage, Stage::Idle)
-            && !self.scrub.has_io
-            && self.now >= self.scrub.resume
-            && let Some(span) = self.next_scrub_read(out)
+        if !matches!(self.stage, Stage::Idle)
+            && !self.has_io
+            && pool.now >= self.resume
+            && let Some(span) = self.next_read(pool, out)
         {
-            self.scrub.has_io = true;
-            out.push(self.ios.read(Io::ScrubRead, span));
+            self.has_io = true;
+            out.push(pool.ios.read(Io::ScrubRead, span));
         }
     }
 
     /// Advances to the next span to read. Returns `None` if the scrub has to wait, or has ended.
-    fn next_scrub_read(&mut self, out: &mut Vec<Output>) -> Option<(u64, u64)> {
-        let layout = *self.state().layout();
+    fn next_read(&mut self, pool: &Parts<'_>, out: &mut Vec<Output>) -> Option<(u64, u64)> {
+        let layout = *pool.journal.state().layout();
         loop {
-            self.scrub.stage = match &mut self.scrub.stage {
+            self.stage = match &mut self.stage {
                 Stage::Idle => return None,
-                Stage::BeforeLabel => Stage::Label(self.growth.label(self.journal.pool())?.into()),
+                Stage::BeforeLabel => Stage::Label(pool.growth.label(pool.journal.pool())?.into()),
                 Stage::Label(blocks) => match blocks.front() {
                     Some((offset, _)) => return Some((*offset, BLOCK)),
                     None => Stage::BeforeJournal,
                 },
                 // Each wait ends with the completion of an I/O, which is followed by a step.
-                Stage::BeforeJournal => Stage::Journal(self.journal.checks()?.into()),
+                Stage::BeforeJournal => Stage::Journal(pool.journal.checks()?.into()),
                 Stage::Journal(checks) => match checks.front() {
                     Some(check) => match check.next_read(&layout, CHUNK) {
                         Some(span) => return Some(span),
@@ -169,12 +181,12 @@ impl Pool {
                 },
                 Stage::BeforeCatalog { copy: 2 } => Stage::Pages { reading: 0..0, singly_until: 0 },
                 Stage::BeforeCatalog { copy } => {
-                    let sequence = self.catalog.settled()?.sequence;
+                    let sequence = pool.catalog.settled()?.sequence;
                     Stage::Catalog { copy: *copy, sequence, found: Vec::new() }
                 }
                 Stage::Catalog { copy, found, .. } => {
                     let done = found.len() as u64;
-                    let left = self.catalog.used().saturating_sub(done);
+                    let left = pool.catalog.used().saturating_sub(done);
                     if left > 0 {
                         return Some((layout.catalog(*copy) + done, left.min(CHUNK)));
                     }
@@ -183,7 +195,7 @@ impl Pool {
                 Stage::Pages { reading, singly_until } => {
                     let from = reading.end;
                     let singly_until = *singly_until;
-                    return self.next_pages(&layout, from, singly_until, out);
+                    return self.next_pages(pool, from, singly_until, out);
                 }
                 Stage::FirstCopy { page, .. } => return Some((layout.page(*page, 0), BLOCK)),
             };
@@ -193,20 +205,21 @@ impl Pool {
     /// Chooses adjacent checksum pages from page `from` on. Ends the scrub after the last page.
     fn next_pages(
         &mut self,
-        layout: &Layout,
+        pool: &Parts<'_>,
         from: u32,
         singly_until: u32,
         out: &mut Vec<Output>,
     ) -> Option<(u64, u64)> {
+        let layout = pool.journal.state().layout();
         let pages = layout.extents.div_ceil(layout.page_extents);
         let searched = pages.min(from + PAGES_PER_STEP);
-        let Some(first) = (from..searched).find(|page| self.is_page_used(*page)) else {
+        let Some(first) = (from..searched).find(|page| pool.is_page_used(*page)) else {
             if searched < pages {
-                self.scrub.stage = Stage::Pages { reading: searched..searched, singly_until };
-                out.push(Output::Timer(self.now));
+                self.stage = Stage::Pages { reading: searched..searched, singly_until };
+                out.push(Output::Timer(pool.now));
             } else {
-                self.scrub.stage = Stage::Idle;
-                for op in self.scrub.ops.drain(..) {
+                self.stage = Stage::Idle;
+                for op in self.ops.drain(..) {
                     out.push(Output::AdminDone { op, result: Ok(()) });
                 }
             }
@@ -219,45 +232,43 @@ impl Pool {
         while len < most
             && end < pages
             && layout.page(end, 0) == offset + len
-            && self.is_page_used(end)
+            && pool.is_page_used(end)
         {
             end += 1;
             len += 2 * BLOCK;
         }
-        self.scrub.stage = Stage::Pages { reading: first..end, singly_until };
+        self.stage = Stage::Pages { reading: first..end, singly_until };
         Some((offset, len))
     }
 
-    fn is_page_used(&self, page: u32) -> bool {
-        let state = self.state();
-        let first = page * state.layout().page_extents;
-        let end = state.layout().extents.min(first + state.layout().page_extents);
-        (first..end).any(|physical| state.is_used(PhysicalExtent(physical)))
-    }
-
     /// The repair of a block of the label has been written.
-    pub(super) fn scrub_write_ended(&mut self) {
-        self.scrub.has_io = false;
+    pub(super) fn write_ended(&mut self) {
+        self.has_io = false;
     }
 
     /// The scrub's read has ended, with `data` unless it failed.
-    pub(super) fn scrub_read_ended(&mut self, data: Option<&[u8]>, out: &mut Vec<Output>) {
-        self.scrub.has_io = false;
-        let layout = *self.state().layout();
-        match &mut self.scrub.stage {
+    pub(super) fn read_ended(
+        &mut self,
+        pool: &mut Parts<'_>,
+        data: Option<&[u8]>,
+        out: &mut Vec<Output>,
+    ) {
+        self.has_io = false;
+        let layout = *pool.journal.state().layout();
+        match &mut self.stage {
             Stage::Label(blocks) => {
                 let Some((offset, expected)) = blocks.pop_front() else { return };
                 // A larger difference is another program's work, which is never overwritten.
                 if data.is_none_or(|data| label::has_one_flipped_bit(data, expected.as_slice())) {
                     report(MetadataPart::Label, out);
-                    self.scrub.has_io = true;
-                    out.push(self.ios.write_durably(Io::ScrubWrite, offset, expected));
+                    self.has_io = true;
+                    out.push(pool.ios.write_durably(Io::ScrubWrite, offset, expected));
                 }
             }
             Stage::Journal(checks) => {
                 let Some(mut check) = checks.pop_front() else { return };
                 if !data.is_some_and(|data| check.verify(&layout, data)) {
-                    if let Some(part) = self.journal.repair(&check) {
+                    if let Some(part) = pool.journal.repair(&check) {
                         report(part, out);
                     }
                 } else if !check.is_one_block() {
@@ -267,25 +278,25 @@ impl Pool {
             Stage::Catalog { copy, sequence, found } => {
                 let copy = *copy;
                 found.extend_from_slice(data.unwrap_or_default());
-                if data.is_some() && (found.len() as u64) < self.catalog.used() {
+                if data.is_some() && (found.len() as u64) < pool.catalog.used() {
                     return;
                 }
                 // An update in the meantime makes the comparison meaningless.
-                if let Some(expected) = self.catalog.settled()
+                if let Some(expected) = pool.catalog.settled()
                     && expected.sequence == *sequence
                     && Catalog::decode_all(found).is_none_or(|(found, _)| found != *expected)
                 {
                     report(MetadataPart::Catalog, out);
-                    out.extend(self.catalog.rewrite(copy, &mut self.ios));
+                    out.extend(pool.catalog.rewrite(copy, pool.ios));
                 }
-                self.scrub.stage = Stage::BeforeCatalog { copy: copy + 1 };
+                self.stage = Stage::BeforeCatalog { copy: copy + 1 };
             }
             Stage::Pages { reading, singly_until } => {
                 let pages = reading.clone();
                 match data {
-                    Some(data) => self.verify_pages(pages, data, out),
+                    Some(data) => pool.verify_pages(pages, data, out),
                     None if pages.len() == 1 => {
-                        self.scrub.stage =
+                        self.stage =
                             Stage::FirstCopy { page: pages.start, singly_until: *singly_until };
                     }
                     None => {
@@ -293,18 +304,27 @@ impl Pool {
                         *reading = pages.start..pages.start;
                     }
                 }
-                self.scrub.resume = self.now.after(PAGE_INTERVAL);
-                out.push(Output::Timer(self.scrub.resume));
+                self.resume = pool.now.after(PAGE_INTERVAL);
+                out.push(Output::Timer(self.resume));
             }
             &mut Stage::FirstCopy { page, singly_until } => {
-                self.repair_page(page, u32::from(data.is_some()), out);
-                self.scrub.stage = Stage::Pages { reading: page..page + 1, singly_until };
+                pool.repair_page(page, u32::from(data.is_some()), out);
+                self.stage = Stage::Pages { reading: page..page + 1, singly_until };
             }
             Stage::Idle
             | Stage::BeforeLabel
             | Stage::BeforeJournal
             | Stage::BeforeCatalog { .. } => {}
         }
+    }
+}
+
+impl Parts<'_> {
+    fn is_page_used(&self, page: u32) -> bool {
+        let state = self.journal.state();
+        let first = page * state.layout().page_extents;
+        let end = state.layout().extents.min(first + state.layout().page_extents);
+        (first..end).any(|physical| state.is_used(PhysicalExtent(physical)))
     }
 
     fn verify_pages(&mut self, pages: Range<u32>, data: &[u8], out: &mut Vec<Output>) {
@@ -323,7 +343,7 @@ impl Pool {
         }
     }
 
-    /// Rewrites both copies of a checksum page, beginning with the `damaged` one (0 or 1).
+    /// Rewrites a checksum page, beginning with the `damaged` copy (0 or 1).
     pub(super) fn repair_page(&mut self, page: u32, damaged: u32, out: &mut Vec<Output>) {
         if self.checksums.repair_page(page, damaged) {
             report(MetadataPart::ChecksumPage, out);

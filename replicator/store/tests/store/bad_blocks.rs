@@ -118,8 +118,7 @@ impl Restarted {
 
     fn after(fault: Fault, block: u64, before: &Node) -> Self {
         let mut disk = before.disk.copy();
-        // A power cut that loses everything in the disk's cache.
-        disk.blocks.pending.clear();
+        disk.lose_cache();
         fault.inject(&mut disk, block);
         Self::on(disk).unwrap_or_else(|error| panic!("{fault:?} at {block}: {error}"))
     }
@@ -212,7 +211,7 @@ fn a_data_block_costs_itself_with_one_replica_and_nothing_with_two() {
 }
 
 #[test]
-fn both_copies_of_a_checksum_page_survive_a_power_cut_of_an_idle_pool() {
+fn each_copy_of_a_checksum_page_survives_a_power_cut_of_an_idle_pool() {
     let mut node = used(&[ENABLE]);
     let (session, _) = node.attach(1, 2, Role::Engine);
     for era in 1..=2 {

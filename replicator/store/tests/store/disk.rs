@@ -74,6 +74,16 @@ impl SimDisk {
         self.blocks.unreadable.insert((offset / BLOCK) as u32);
     }
 
+    /// A power cut that loses everything in the disk's cache.
+    pub fn lose_cache(&mut self) {
+        self.blocks.pending.clear();
+    }
+
+    /// See [`Self::outage`].
+    pub fn plan_outage(&mut self, offset: u64, reads: u32) {
+        self.outage = Some((offset, reads));
+    }
+
     /// A disk with the same content and the same bad sectors.
     pub fn copy(&self) -> Self {
         Self { blocks: self.blocks.clone(), ..Self::new(0) }

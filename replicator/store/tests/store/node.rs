@@ -113,6 +113,15 @@ impl Node {
         }
     }
 
+    pub fn take_events(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.events)
+    }
+
+    /// The result of the administrative operation `op`, if it has ended.
+    pub fn take_result(&mut self, op: u64) -> Option<Result<(), store::StoreError>> {
+        self.admin.remove(&op)
+    }
+
     /// A number that was not used before.
     pub fn unique(&mut self) -> u64 {
         self.next += 1;

@@ -393,7 +393,7 @@ impl ChecksumTable {
         }
     }
 
-    /// Has both copies of a page rewritten. Returns false if that was already due.
+    /// Has each copy of a page rewritten. Returns false if that was already due.
     pub(super) fn write_out_soon(&mut self, number: u32) -> bool {
         let is_new = self.update(number, |page| page.add_owner(Owner::Damage));
         if is_new {
@@ -586,14 +586,14 @@ impl ChecksumTable {
         page.begin_load().then(|| self.read_page(number, PageRead::Both, ios))
     }
 
-    /// Whether the page is pinned, so that its copies may differ.
+    /// Whether the page is pinned, so that one copy may be newer than the other.
     pub(super) fn is_being_written(&self, number: u32) -> bool {
         self.pages.get(&number).is_some_and(CachedPage::is_pinned)
     }
 
     /// Like [`Self::write_out_soon`]. The intact copy is kept until the `damaged` one is durable.
     pub(super) fn repair_page(&mut self, number: u32, damaged: u32) -> bool {
-        // The write-out rewrites both copies. If its own load asked for another, a sector that no write
+        // The write-out rewrites each copy. If its own load asked for another, a sector that no write
         // cures would keep it busy forever.
         if self.is_being_written(number) {
             return false;

@@ -18,10 +18,12 @@ use crate::api::{Output, PoolFeature};
 use crate::error::StoreError;
 use crate::format::layout::{Area, Generation, Layout};
 use crate::format::redundancy::AreaFormat;
-use crate::format::superblock::{Shutdown, Superblock};
+use crate::format::superblock::{REDUNDANT_JOURNAL, Shutdown, Superblock};
 use crate::pool::io::{InFlight, Io};
 use crate::pool::sync::{SyncWake, Syncs};
 use crate::state::PoolState;
+
+const _: () = assert!(PoolFeature::RedundantJournal as u64 == REDUNDANT_JOURNAL);
 
 /// Bytes per write. All other I/O waits while they are encoded, for less than a millisecond.
 const CHUNK: u64 = 128 << 10;
@@ -117,7 +119,7 @@ impl Checkpointer {
     /// The requested flags that need nothing but an update of the superblocks.
     fn flags_to_set(&self) -> u64 {
         let wanted = self.enabling.iter().fold(0, |flags, (_, feature)| flags | *feature as u64);
-        wanted & !(PoolFeature::RedundantJournal as u64)
+        wanted & !REDUNDANT_JOURNAL
     }
 
     /// All superblocks have been written. Answers the operations whose flags they have.
@@ -274,7 +276,7 @@ impl Checkpointer {
     pub(super) fn body_synced(&mut self, ios: &mut InFlight) -> Output {
         (self.superblock.area, self.superblock.generation) = self.next_area();
         if self.format == AreaFormat::Redundant {
-            self.superblock.features |= PoolFeature::RedundantJournal as u64;
+            self.superblock.features |= REDUNDANT_JOURNAL;
         }
         self.superblock.sequence += 1;
         self.stage = Stage::Switch { copy: 0 };

@@ -24,7 +24,7 @@ fn a_log_block_that_a_power_cut_leaves_unreadable_costs_nothing() {
         disk.blocks.power_loss_during((offset / BLOCK) as u32, &mut Rng::from_seed(1), 0);
 
         let mut restarted = Restarted::on(disk).unwrap();
-        let events = std::mem::take(&mut restarted.node.events);
+        let events = restarted.node.take_events();
         assert_eq!(events.contains(&Event::LogEndUnreadable), features.is_empty());
         restarted.assert_intact(&replicas, "torn");
         assert!(restarted.node.disk.blocks.unreadable.is_empty(), "the sector was rewritten");
@@ -61,7 +61,7 @@ fn a_brief_outage_does_not_cut_the_log() {
     let mut opened = 0;
     for reads in 1..80 {
         let mut disk = node.disk.copy();
-        disk.outage = Some((last_log_block(&node), reads));
+        disk.plan_outage(last_log_block(&node), reads);
         if let Ok(mut restarted) = Restarted::on(disk) {
             restarted.assert_intact(&replicas, &format!("{reads} reads fail"));
             opened += 1;

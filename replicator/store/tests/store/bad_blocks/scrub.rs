@@ -12,7 +12,7 @@ fn begin_scrub(node: &mut Node) {
 fn finish_scrub(node: &mut Node) {
     for _ in 0..100 {
         node.complete_all();
-        if let Some(result) = node.admin.remove(&SCRUB) {
+        if let Some(result) = node.take_result(SCRUB) {
             return result.unwrap();
         }
         node.pass(50);
@@ -21,7 +21,7 @@ fn finish_scrub(node: &mut Node) {
 }
 
 fn scrub(node: &mut Node) -> Vec<MetadataPart> {
-    node.events.clear();
+    node.take_events();
     begin_scrub(node);
     finish_scrub(node);
     reported(node)
@@ -49,7 +49,7 @@ fn the_scrub_repairs_whatever_opening_would_miss() {
                 let mut restarted = Restarted::on(node.disk).unwrap();
                 let left = reported(&restarted.node);
                 assert!(left.iter().all(|part| *part == MetadataPart::Log), "{case}: {left:?}");
-                restarted.node.events.retain(|event| *event != Event::LogEndUnreadable);
+                restarted.node.take_events();
                 restarted.assert_intact(&replicas, &case);
             }
         }
@@ -110,10 +110,10 @@ fn the_scrub_reports_nothing_beside_checkpoints_catalog_updates_and_growth() {
     for seed in 1..=20 {
         let mut rng = kit::Rng::from_seed(seed);
         let mut node = used(&[]);
-        node.admin.insert(SCRUB, Ok(()));
+        begin_scrub(&mut node);
         let mut size = POOL_SIZE;
         for step in 0..3000 {
-            if node.admin.remove(&SCRUB).is_some() {
+            if node.take_result(SCRUB).is_some() {
                 begin_scrub(&mut node);
             }
             let admin = match rng.below(100) {

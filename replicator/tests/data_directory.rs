@@ -114,14 +114,25 @@ impl Sweep {
         fs::read_to_string(self.find("boot").unwrap()).unwrap()
     }
 
+    /// Kills node 1, and returns its file of this kind. sled's may be empty until a clean shutdown.
+    async fn stop_with_file(&mut self, kind: &str) -> PathBuf {
+        self.cluster.node(1).kill().unwrap();
+        until("the file exists", async || {
+            if self.find(kind).is_none() {
+                self.cluster.node(1).start().unwrap();
+                self.cluster.ready(1).await;
+                self.cluster.node(1).stop().unwrap();
+            }
+            self.find(kind)
+        })
+        .await
+    }
+
     /// Asserts that `fault` in the file of this kind costs nothing.
     async fn survive(&mut self, kind: &str, fault: Fault) {
         println!("{kind}: {fault:?}");
-        until("the file exists", async || self.find(kind)).await;
         let boot = self.boot_ids();
-        self.cluster.node(1).kill().unwrap();
-        let path = self.find(kind).unwrap();
-        fault.inject(&path);
+        fault.inject(&self.stop_with_file(kind).await);
         self.cluster.node(1).start().unwrap();
         self.cluster.ready(1).await;
         self.use_volume().await;
@@ -130,7 +141,8 @@ impl Sweep {
             let client = self.cluster.client(1);
             until("the repair is reported", async || {
                 let events = client.last_events(100, "").await.ok()?;
-                let mut repairs = events.iter().filter(|it| it.kind() == EventKind::FileRepaired);
+                let mut repairs =
+                    events.iter().filter(|event| event.kind() == EventKind::FileRepaired);
                 repairs.any(|event| event.message.contains(&format!("{kind} was"))).then_some(())
             })
             .await;

@@ -13,7 +13,7 @@
 //! ```
 //!
 //! `thread` holds the event loop and only routes between the parts, each of which owns its state.
-//! A panic fails only the pool, volume or connection whose code was running (`thread/panics.rs`).
+//! A panic fails only the pool, volume or connection whose code was running (`thread/part.rs`).
 //!
 //! | module | state |
 //! |---|---|

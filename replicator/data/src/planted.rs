@@ -1,4 +1,4 @@
-//! Bugs for the tests of `thread/panics.rs`. Only this crate's own tests compile this file.
+//! Bugs for `thread/tests.rs`. Only this crate's own tests compile this file.
 
 use types::{BlockOp, BlockResult};
 

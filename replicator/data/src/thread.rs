@@ -6,11 +6,11 @@
 //! for the ring. The drawback of a single thread is that a slow step delays every volume of the
 //! pool, so no step may block.
 
-mod panics;
+mod part;
 #[cfg(test)]
 mod tests;
 
-use crate::command::{Command, DataEvent};
+use crate::command::{Command, DataEvent, Victim};
 use crate::context::{Context, SessionClient, Work};
 use crate::directory::Directory;
 use crate::frontends::Frontends;
@@ -25,7 +25,7 @@ use crate::volumes::{Stopped, Volume, Volumes};
 use flow::{Budgets, Class, PoolScheduler, Submission};
 use hostio::watchdog::{OnHang, Pulse};
 use hostio::{Completion, Ring, Waker};
-use panics::Part;
+use part::Part;
 use std::net::TcpListener;
 use std::os::fd::OwnedFd;
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
@@ -33,7 +33,7 @@ use std::time::Duration;
 use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{error, warn};
-use types::{Instant, PoolId, VolumeId, catch_panic};
+use types::{Instant, Panic, PoolId, VolumeId, catch_panic};
 use wire::Reply;
 
 const RING_ENTRIES: u32 = 1024;
@@ -392,6 +392,56 @@ impl Thread {
     fn alarm_deadline(&self) -> Option<Instant> {
         let deadlines = [self.volumes.deadline(), self.frontends.deadline(), self.net.deadline()];
         deadlines.into_iter().flatten().min()
+    }
+
+    // ---- panics ------------------------------------------------------------------------------
+
+    /// Runs `work`, and fails `part` if it panics.
+    #[inline]
+    fn run_as(&mut self, part: Part, work: impl FnOnce(&mut Self)) {
+        if let Err(panic) = catch_panic(|| work(self)) {
+            self.fail(part, &panic);
+        }
+    }
+
+    #[cold]
+    fn fail(&mut self, part: Part, panic: &Panic) {
+        error!(?part, %panic, "caught a panic on a data thread");
+        let victim = match part {
+            Part::Store => self.fail_store(),
+            Part::Session(session) => {
+                if let Some(attachment) = self.cx.session_attachment(session) {
+                    self.store.blame(attachment);
+                }
+                self.fail_store()
+            }
+            Part::Engine(volume) => Some(self.fail_engine(volume, panic)),
+            Part::Frontend(owner) => {
+                // Its requests may never be answered, so the volume must not look healthy.
+                let volume = self.frontends.discard(&mut self.cx, owner);
+                volume.map(|volume| self.fail_engine(volume, panic))
+            }
+            Part::Connection(owner) => {
+                self.net.abort(&mut self.cx, owner);
+                self.resume_connection(owner);
+                Some(Victim::Connection)
+            }
+        };
+        if let Some(victim) = victim {
+            self.cx.report(DataEvent::PanicContained { victim, panic: panic.clone() });
+        }
+    }
+
+    fn fail_store(&mut self) -> Option<Victim> {
+        self.store_outputs.clear();
+        self.close_pool().map(Victim::Pool)
+    }
+
+    fn fail_engine(&mut self, volume: VolumeId, panic: &Panic) -> Victim {
+        let mut outputs = Vec::new();
+        self.volumes.replace_panicked(&mut self.cx, volume, &panic.to_string(), &mut outputs);
+        self.route_engine_outputs(volume, &mut outputs);
+        Victim::Volume(volume)
     }
 
     // ---- commands ----------------------------------------------------------------------------

@@ -41,8 +41,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         memory.set_hard_state(HardState { commit, ..self.durable });
         memory.set_membership(self.state.membership.clone());
         // A new instance of raft-rs forgets its role, and all that was not persisted yet.
-        self.raw = open::raw_node(&self.config, memory, self.state.applied)?;
-        self.halted = Some(reason);
+        self.restart_halted(open::raw_node(&self.config, memory, self.state.applied)?, reason);
         Ok(())
     }
 

@@ -327,6 +327,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         }
     }
 
+    /// Continues with a new instance of raft-rs, which gets no input until a reset.
+    fn restart_halted(&mut self, raw: RawNode<MemoryLog>, reason: String) {
+        self.raw = raw;
+        self.halted = Some(reason);
+    }
+
     /// Builds the context that is stored with an entry, so that its outcome can be matched to the
     /// proposal.
     fn context(&self, number: u64) -> Vec<u8> {

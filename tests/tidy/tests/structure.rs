@@ -44,7 +44,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ),
     (
         "replicator/metadata/src/driver",
-        "apply codec command event generation outcome state storage version",
+        "apply codec command event generation outcome state storage timeline version",
     ),
     ("replicator/src/device", "config"),
     ("replicator/src/net", "config"),

@@ -76,8 +76,8 @@ pub fn faults() -> Vec<Fault> {
         let unused = matches!(fault.kind, FaultKind::Kill(program) if program != REPLICATOR);
         // A torn sector may hit a volume with one replica. The tenants' operations take the place of
         // the faults beside a bad sector.
-        let is_unfit = fault.leaves_bad_sector() && !fault.is_damage();
-        if !unused && !is_unfit && !faults.contains(&fault) {
+        let is_left_out = fault.leaves_bad_sector() && !fault.is_damage();
+        if !unused && !is_left_out && !faults.contains(&fault) {
             faults.push(fault);
         }
     }

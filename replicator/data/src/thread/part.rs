@@ -32,7 +32,8 @@ impl Part {
     /// The state machine that `command` calls at once. Other commands only queue its inputs.
     pub(super) const fn called_by(command: &Command) -> Option<Self> {
         match command {
-            Command::Unverified { .. }
+            Command::Suspects { .. }
+            | Command::Unverified { .. }
             | Command::Replicas { .. }
             | Command::ReplicasAmong { .. }
             | Command::Catalog { .. }

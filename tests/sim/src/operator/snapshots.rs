@@ -1,6 +1,7 @@
 //! The operator's snapshots, groups, clones and reverts (R26).
 
 use crate::clock::MS;
+use crate::plan::Theme;
 use crate::world::World;
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, RevertVolumeRequest};
@@ -119,11 +120,13 @@ impl World {
         } else {
             Source::SourceSnapshotId(snapshot.snapshot.to_string())
         };
+        // A bad block of a relative endangers a clone most if that has only one replica.
+        let most_replicas = if self.plan.theme == Theme::BadSectors { 1 } else { 3 };
         let request = CreateVolumeRequest {
             name: self.new_name(if self.operator.wants_clone { USED_CLONE } else { "clone" }),
             size_bytes: record.size,
             // Some replicas may have to be built in pools that lack the snapshot.
-            repl: self.rng.between(1, 3) as u32,
+            repl: self.rng.between(1, most_replicas) as u32,
             preferred_nodes: self.random_nodes(state),
             source: Some(source),
             ..CreateVolumeRequest::default()

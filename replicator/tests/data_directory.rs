@@ -158,7 +158,8 @@ const OTHERS: [&str; 4] = ["boot", "boot.mirror", "conf", "db"];
 async fn sweep(nodes: u64) {
     let mut sweep = Sweep::start(nodes).await;
     for kind in REPORTED.into_iter().chain(OTHERS) {
-        for fault in [Fault::Unreadable, Fault::FlippedBit] {
+        // sled keeps an unreadable `db` that looks empty, so that fault comes last.
+        for fault in [Fault::FlippedBit, Fault::Unreadable] {
             sweep.survive(kind, fault).await;
         }
     }

@@ -162,7 +162,9 @@ impl Cuts {
             for files in moment.images(&mut self.rng, self.plan.samples) {
                 self.tally.images += 1;
                 self.tally.recoveries += u64::from(depth > 0);
-                match Self::found(&self.maybe_damaged(&files), fine) {
+                // An interrupted recovery may not have replaced the first damaged file yet.
+                let damaged = if depth == 0 { self.maybe_damaged(&files) } else { files.clone() };
+                match Self::found(&damaged, fine) {
                     Err(what) => {
                         let seed = self.seed;
                         let prefix = self.tally.prefixes;

@@ -24,6 +24,8 @@ pub struct MemberSpec {
     pub address: Option<SocketAddr>,
     /// Whether the replica is in the committed ISR.
     pub in_isr: bool,
+    /// Whether the replica has never been in the ISR.
+    pub is_new: bool,
     /// Whether the node is marked as down, in which case an attach usually does not wait for it.
     /// This only affects speed; safety never depends on it (R8).
     pub node_down: bool,

@@ -54,6 +54,7 @@ use types::{Instant, IoError, REGION};
 ///     pool: types::PoolId::default(),
 ///     address: Some(([10, 0, 0, node], 7421).into()),
 ///     in_isr: true,
+///     is_new: false,
 ///     node_down: false,
 ///     seed: None,
 /// };

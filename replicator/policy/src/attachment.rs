@@ -70,6 +70,7 @@ pub fn members(state: &State, volume: &Volume, here: NodeId) -> Vec<MemberSpec> 
                 pool: replica.pool,
                 address,
                 in_isr: volume.isr.contains(&replica.replica),
+                is_new: replica.is_new() && !volume.isr.contains(&replica.replica),
                 node_down: state.is_unavailable(replica),
                 seed: replica.seed,
             })

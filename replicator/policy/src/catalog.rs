@@ -102,12 +102,15 @@ pub fn amend(state: &State, at: Location, stored: &Catalog) -> Option<Amendment>
     Some(Amendment { applied: state.applied, entries })
 }
 
-/// Whether the node that has `catalog` and the log that led to `state` may follow a quorum that has lost
-/// entries of that catalog (R32). What only the pool knows then becomes an orphan, but a replica that has
-/// peers could be served or overwritten in place of a newer one.
+/// Whether the node that has `catalog` may follow a quorum that has lost entries of that catalog (R32). What
+/// only the pool knows then becomes an orphan, but a replica that has peers could be served or overwritten in
+/// place of a newer one.
+///
+/// The node's own log ends at `last_index`. After a crash, it has applied that log only as far as `state`.
 #[must_use]
-pub fn may_rewind(state: &State, catalog: &Catalog) -> bool {
-    state.position().includes(&catalog.position())
+pub fn may_rewind(state: &State, last_index: u64, catalog: &Catalog) -> bool {
+    last_index >= catalog.applied
+        && !state.position().diverges_from(&catalog.position())
         && catalog.volumes.values().all(|entry| entry.volume.replicas.len() <= 1)
 }
 

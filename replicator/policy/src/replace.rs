@@ -323,7 +323,7 @@ impl<'s> View<'s> {
     fn surplus_needs_engine(self) -> bool {
         let mut targets = arriving(self.state, self.volume);
         awaits_scrub(self.state, self.volume)
-            || targets.any(|replica| self.state.may_have_last_copy(self.volume, replica))
+            || targets.any(|replica| self.state.protects(self.volume, replica))
     }
 
     /// Whether a replica is outside the ISR but could be resynced now, or as soon as it has been

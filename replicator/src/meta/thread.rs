@@ -194,14 +194,14 @@ fn open_driver(
     opened.unwrap_or_else(|panic| Err(panic.into())).map_err(|error| driver_error(error, config))
 }
 
-/// Whether the log itself is at fault, so that the next start would fail in the same way.
+/// Whether the log itself is at fault, so that any build would fail in the same way. A panic, or contents that
+/// this build cannot decode, may be its own bug, and another build must still find the log.
 const fn is_unusable(error: &MetaError) -> bool {
-    use DriverError::{BrokenLog, Panicked, Unreadable};
     matches!(
         error,
         MetaError::LogLost { .. }
             | MetaError::Corrupt { .. }
-            | MetaError::Driver { source: BrokenLog(_) | Unreadable { .. } | Panicked(_), .. }
+            | MetaError::Driver { source: DriverError::BrokenLog(_), .. }
     )
 }
 

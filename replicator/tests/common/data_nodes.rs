@@ -120,6 +120,7 @@ impl DataNodes {
             pool: node.pool_id,
             address: (index != at).then_some(node.address),
             in_isr: self.isr.contains(&node.replica),
+            is_new: false,
             node_down: false,
             seed: None,
         };

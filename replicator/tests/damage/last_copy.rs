@@ -62,6 +62,23 @@ async fn loss_is_not_accepted_while_the_other_replica_reboots() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn loss_of_a_clone_is_not_accepted_while_a_replica_of_its_source_is_away() {
+    let mut cluster = Cluster::start().await;
+    let one = cluster.client(1);
+    let (id, _disk) = damaged_while_node_2_is_down(&mut cluster).await;
+    let snapshot = one.create_snapshot("image", &id).await.unwrap().snapshot_id;
+    let source = Some(Source::SourceSnapshotId(snapshot));
+    let request = CreateVolumeRequest { source, repl: 1, ..volume_of("clone", SIZE) };
+    let clone = one.create_volume(request).await.unwrap().volume_id;
+    let refusal = one.accept_loss(&clone, false).await.unwrap_err().to_string();
+    assert!(refusal.contains("the replica of volume data on"), "{refusal}");
+
+    cluster.node(2).start().unwrap();
+    settled(&one, &id, 2).await;
+    assert_eq!(attach(&one, &clone).await.read(4096, BLOCK).await.unwrap(), block(2));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn moved_clone_does_not_trust_the_relative_in_its_new_pool() {
     let mut cluster = Cluster::start().await;
     let one = cluster.client(1);

@@ -67,8 +67,9 @@ async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
     let catalogs = catalog::all(&recovery.pools).await;
     let positions: Vec<_> = catalogs.iter().map(Catalog::position).collect();
     let own_state = node.meta.state();
+    let last_index = node.meta.raft_status().last_index;
     let may_rewind =
-        catalogs.iter().all(|catalog| policy::catalog::may_rewind(&own_state, catalog));
+        catalogs.iter().all(|catalog| policy::catalog::may_rewind(&own_state, last_index, catalog));
     let request = RejoinRequest {
         catalogs: metadata::encode(&positions).map_err(internal)?,
         may_rewind,

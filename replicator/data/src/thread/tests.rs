@@ -79,6 +79,7 @@ impl Node {
             pool: POOL,
             address: None,
             in_isr: true,
+            is_new: false,
             node_down: false,
             seed: None,
         };

@@ -106,7 +106,9 @@ impl Core {
     /// proposals (R4).
     pub fn refresh(&mut self, index: usize, spec: MemberSpec) {
         let member = &mut self.members[index];
-        member.spec = MemberSpec { in_isr: member.spec.in_isr, ..spec };
+        // The specification may be older than the replica's join.
+        let is_new = spec.is_new && member.spec.is_new;
+        member.spec = MemberSpec { in_isr: member.spec.in_isr, is_new, ..spec };
     }
 
     /// Adds a replica outside the ISR and returns its index, or `None` if the table is full. The
@@ -199,6 +201,7 @@ impl Core {
     pub(super) fn joined(&mut self, index: usize) {
         self.members[index].state = MemberState::InSync;
         self.members[index].met_damage = false;
+        self.members[index].spec.is_new = false;
         // Close an era even if nothing is written, so that the next resync need not repeat this one
         // (R19).
         self.eras.mark_dirty();

@@ -7,7 +7,6 @@
 use super::state::{DeferredRead, Foreground};
 use crate::core::{Context, HUNG_DISK, Member, Requester};
 use core::time::Duration;
-use types::Epoch;
 
 /// It is longer than the pause before a resync starts, or is tried for the second time.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -16,8 +15,7 @@ const MAX_WAIT: Duration = HUNG_DISK.saturating_mul(2);
 
 /// Whether a replica has been in sync, and is connected again.
 fn has_returned(member: &Member) -> bool {
-    let was_in_sync = member.spec.in_isr || member.spec.sealed > Epoch(0);
-    was_in_sync && !member.in_sync() && member.is_up() && !member.broken && !member.removed
+    !member.spec.is_new && !member.in_sync() && member.is_up() && !member.broken && !member.removed
 }
 
 /// Schedules another attempt of the read `seq` if that may succeed. Returns whether it did.

@@ -247,6 +247,7 @@ impl World {
             pool: types::PoolId::default(),
             address: (index != node).then(|| ([127, 0, 0, 1], index as u16 + 1).into()),
             in_isr: self.raft.isr.contains(&index),
+            is_new: !self.raft.isr.contains(&index) && !self.raft.sealed.contains_key(&index),
             node_down: down.contains(&index),
             seed: self.replicas.get(index).and_then(|replica| Some(replica.seed.as_ref()?.0)),
         }

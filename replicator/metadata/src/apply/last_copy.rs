@@ -49,9 +49,22 @@ impl State {
             && !planted(Bug::DeleteDespiteLoss)
     }
 
-    /// Like [`Self::may_have_last_copy`], for the rules of `apply`, which depend on the cluster version.
-    pub(super) fn protects(&self, volume: &Volume, replica: &Replica) -> bool {
+    /// Like [`Self::may_have_last_copy`], if the cluster version lets such a replica join a full ISR, and
+    /// refuses its deletion.
+    #[must_use]
+    pub fn protects(&self, volume: &Volume, replica: &Replica) -> bool {
         self.version >= ClusterVersion::LAST_COPY && self.may_have_last_copy(volume, replica)
+    }
+
+    /// The replicas outside an ISR that may have a lost block of `volume`, each with its own volume. That can
+    /// be a relative which shares the block, and whose repair then serves both.
+    pub fn absent_copies<'s>(&'s self, volume: &'s Volume) -> Vec<(&'s Volume, &'s Replica)> {
+        let mut absent = Vec::from_iter(volume.former_members().map(|replica| (volume, replica)));
+        for relative in self.relatives(volume) {
+            let kept = relative.former_members().filter(|r| self.may_have_last_copy(relative, r));
+            absent.extend(kept.map(|replica| (relative, replica)));
+        }
+        absent
     }
 
     /// Refuses the deletion of a replica that may have the last copy of a block.

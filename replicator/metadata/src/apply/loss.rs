@@ -112,6 +112,15 @@ impl State {
         Some(parent.family())
     }
 
+    /// The other volumes that may share blocks with `volume`.
+    pub(super) fn relatives<'s>(&'s self, volume: &'s Volume) -> impl Iterator<Item = &'s Volume> {
+        let family = volume.family();
+        let clones = self.volumes.find(VolumeKey::Origin(family));
+        self.volumes.get(&family).into_iter().chain(clones).filter(|relative| {
+            relative.volume != volume.volume && relative.lifecycle != Lifecycle::Deleting
+        })
+    }
+
     /// The volume whose data `source` names, if its record still exists.
     fn parent(&self, source: Option<Source>) -> Option<&Volume> {
         match source? {
@@ -206,13 +215,8 @@ impl Change {
 
     /// Only the pools know which blocks relatives still share, so each of them has to check `bytes`.
     fn suspect_relatives(&mut self, state: &mut State, volume: &Volume, bytes: &ByteRanges) {
-        let family = volume.family();
-        let clones = state.volumes.find(VolumeKey::Origin(family));
         let mut changed = Vec::new();
-        for relative in state.volumes.get(&family).into_iter().chain(clones) {
-            if relative.volume == volume.volume || relative.lifecycle == Lifecycle::Deleting {
-                continue;
-            }
+        for relative in state.relatives(volume) {
             // The regions of reported entries are checked again in any case.
             let new = bytes.without(&ByteRanges::of(state.lost_blocks(relative)));
             let suspected = bounded(relative, &relative.losses.suspected.with(&new));

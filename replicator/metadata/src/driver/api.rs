@@ -107,6 +107,8 @@ pub struct RaftStatus {
     /// The current leader, if known.
     pub leader: Option<NodeId>,
     pub term: u64,
+    /// The index of the last entry in this node's log.
+    pub last_index: u64,
     /// The highest index known to be committed.
     pub commit: u64,
     /// Index of the last applied entry.

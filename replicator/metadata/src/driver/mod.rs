@@ -257,6 +257,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             node: self.config.node,
             leader: (leader != 0).then_some(NodeId(leader)),
             term: raft.term,
+            last_index: raft.raft_log.last_index(),
             commit: raft.raft_log.committed,
             applied: self.state.applied,
             role,

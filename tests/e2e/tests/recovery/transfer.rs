@@ -168,10 +168,20 @@ async fn an_interrupted_import_is_never_usable_and_can_be_repeated() {
 
 /// Overwrites the block in the pool of `node` that equals `block`.
 pub(super) fn corrupt(lab: &Lab, node: u64, block: &[u8]) {
-    let pool = File::options().read(true).write(true).open(lab.layout.pool_file(node)).unwrap();
+    corrupt_at(lab, node, find_block(lab, node, block).unwrap());
+}
+
+fn find_block(lab: &Lab, node: u64, block: &[u8]) -> Option<u64> {
+    let pool = File::open(lab.layout.pool_file(node)).unwrap();
     let mut found = vec![0; block.len()];
-    let mut is_at = |at| pool.read_exact_at(&mut found, at).map(|()| found == block).unwrap();
-    let at = (0..u64::MAX).step_by(block.len()).find(|at| is_at(*at)).unwrap();
+    (0..pool.metadata().unwrap().len()).step_by(block.len()).find(|at| {
+        pool.read_exact_at(&mut found, *at).unwrap();
+        found == block
+    })
+}
+
+fn corrupt_at(lab: &Lab, node: u64, at: u64) {
+    let pool = File::options().write(true).open(lab.layout.pool_file(node)).unwrap();
     pool.write_all_at(b"rot", at).unwrap();
     pool.sync_all().unwrap();
 }
@@ -205,6 +215,10 @@ async fn an_export_gets_past_bad_blocks_and_a_dead_node() {
     }
     assert!(received == image);
 
+    // The patrol may have repaired the block before the node died.
+    if let Some(at) = find_block(&lab, nodes[1], &image[4096..8192]) {
+        corrupt_at(&lab, nodes[1], at);
+    }
     refused(&lab, "holdfast volume export --snapshot s -o out.img", "block at byte 4096");
     assert!(!sh(&lab, "ls").contains("out.img"));
     sh(&lab, "holdfast volume export --snapshot s -o out.img --skip-unreadable");

@@ -150,7 +150,16 @@ fn uninstall_leaves_nothing_and_reinstall_finds_the_data() {
     cluster.kubectl(&["get", "secret", "backup-key", "-n", SYSTEM]).expect("a user's Secret stays");
     cluster.kubectl(&["delete", "namespace", SYSTEM]).unwrap();
     assert_eq!(leftover_objects(&cluster), Vec::<String>::new());
-    let kept = ["/identity.json", "/pool", "/node-1", "/node-2", "/node-3", "/node-4", "/node-5"];
+    let kept = [
+        "/identity.json",
+        "/identity.json.mirror",
+        "/pool",
+        "/node-1",
+        "/node-2",
+        "/node-3",
+        "/node-4",
+        "/node-5",
+    ];
     assert_eq!(leftovers_on_nodes(&cluster, &kept), Vec::<String>::new());
 
     installer.install();

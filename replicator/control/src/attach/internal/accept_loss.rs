@@ -21,15 +21,16 @@ pub(super) async fn check_all_present(
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
     let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
-    let absent: Vec<String> =
-        record.former_members().map(|replica| node_name(&state, replica.node)).collect();
+    let absent = state.absent_copies(record);
     if !absent.is_empty() && !planted(Bug::AcceptWithoutReplica) {
+        let places = absent.iter().map(|(owner, replica)| {
+            format!("of volume {} on {}", owner.name, node_name(&state, replica.node))
+        });
         return Err(Status::failed_precondition(ErrorCode::ReplicaNotEligible.tag(format!(
-            "nothing was changed: the replica of volume {} on {} is not in sync, and may have intact copies \
-             of the lost blocks. Bring it back and wait for its resync, which repairs them. To destroy \
-             those copies instead, repeat the command with --force",
-            record.name,
-            absent.join(" and "),
+            "nothing was changed: the replica {} is not in sync, and may have the lost blocks intact. \
+             Bring it back and wait for its resync, which repairs them. To give up on it instead, repeat \
+             the command with --force",
+            Vec::from_iter(places).join(" and "),
         ))));
     }
     if record.isr.len() > compared as usize {

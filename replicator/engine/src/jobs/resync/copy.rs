@@ -8,7 +8,7 @@ use super::what_to_copy;
 use crate::api::Output;
 use crate::core::{Answer, Core, Job, Mask, Member, Outcome, Purpose, is_unreadable};
 use std::collections::BTreeMap;
-use types::{BLOCK, Buf, Epoch, SnapshotId, crc32c};
+use types::{BLOCK, Buf, SnapshotId, crc32c};
 use wire::{Block, Digest, Reply, Request, WireError};
 
 /// `len` bytes at `offset` of the live volume (the head), or of a snapshot that the target is
@@ -283,7 +283,7 @@ impl RegionCopy {
         let is_only_target = core.which(|member| member.spec.in_isr).len() == 2;
         if core.is_attaching() && is_only_target && !core.lagging_at_resume().has(target) {
             History::Complete
-        } else if core.member(target).spec.sealed == Epoch(0) && !core.member(target).spec.in_isr {
+        } else if core.member(target).spec.is_new {
             History::New
         } else {
             History::Returning

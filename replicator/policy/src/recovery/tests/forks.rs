@@ -84,7 +84,7 @@ fn only_a_node_with_its_own_log_and_single_replicas_may_follow_the_old_logs() {
     let single = Cluster::attached(&[1]).state;
     let mirrored = Cluster::attached(&[1, 2]).state;
     let catalog = |state: &State| survivor(state, 1).catalogs[&pool(1)].clone();
-    assert!(may_rewind(&single, &catalog(&single)));
-    assert!(!may_rewind(&State::default(), &catalog(&single)));
-    assert!(!may_rewind(&mirrored, &catalog(&mirrored)));
+    assert!(may_rewind(&single, single.applied, &catalog(&single)));
+    assert!(!may_rewind(&State::default(), 0, &catalog(&single)));
+    assert!(!may_rewind(&mirrored, mirrored.applied, &catalog(&mirrored)));
 }

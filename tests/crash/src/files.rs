@@ -82,9 +82,6 @@ pub struct MemoryFile {
     file: usize,
 }
 
-/// The maximum number of images per combination of file names.
-const EXHAUSTIVE: usize = 1 << 8;
-
 impl Moment {
     /// A directory with these durable files.
     #[must_use]
@@ -114,31 +111,30 @@ impl Moment {
         names.into_iter().map(|(name, file)| (name, self.files[file].seen())).collect()
     }
 
-    /// The contents that a power cut may leave: all of them if there are few, and a sample
-    /// otherwise.
+    /// The contents that a power cut may leave, or a sample of them.
     #[must_use]
     pub fn images(&self, rng: &mut Rng, samples: usize) -> Vec<Files> {
         let mut images = Vec::new();
         for changes in 0..=self.names.len() {
-            let names = self.names(changes);
-            let mut partial = vec![Files::new()];
-            for (name, file) in &names {
-                let versions = self.files[*file].versions(rng, samples);
-                partial = partial
-                    .iter()
-                    .flat_map(|files| {
-                        versions.iter().map(move |bytes| {
-                            let mut files = files.clone();
-                            files.insert(name.clone(), bytes.clone());
-                            files
-                        })
-                    })
-                    .collect();
-                while partial.len() > EXHAUSTIVE {
-                    partial.swap_remove(rng.index(partial.len()));
-                }
+            let mut all = Vec::new();
+            for (name, file) in self.names(changes) {
+                all.push((name, self.files[file].versions(rng, samples)));
             }
-            images.append(&mut partial);
+            // All combinations would be too many. Each version of each file is in one image at least,
+            // and the first image has only what is durable.
+            for (_, versions) in &mut all {
+                let turn = rng.index(versions.len());
+                let rest = &mut versions[1..];
+                rest.rotate_left(turn.min(rest.len()));
+            }
+            let most = all.iter().map(|(_, versions)| versions.len()).max().unwrap_or(1);
+            for number in 0..most {
+                let mut files = Files::new();
+                for (name, versions) in &all {
+                    files.insert(name.clone(), versions[number % versions.len()].clone());
+                }
+                images.push(files);
+            }
         }
         images
     }

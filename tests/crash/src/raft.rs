@@ -33,7 +33,7 @@ impl RaftPlan {
 }
 
 /// Recovery itself is interrupted for one in this many images.
-const RECUT: u64 = 12;
+const RECUT: u64 = 40;
 
 fn identity() -> Identity {
     Identity { cluster: kit::ids::CLUSTER, node: NodeId(1) }

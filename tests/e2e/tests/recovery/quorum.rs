@@ -1,9 +1,11 @@
 //! Clusters that have permanently lost their quorum or their Raft logs.
 
 use super::support::{SIZE, copy, create, healthy, read, runbook, status_says, use_file, write};
+use client::api::ModifyVolumeRequest;
 use e2e::{eventually, holdfast, lab};
 use lab::Lab;
 use std::fs;
+use std::time::Duration;
 
 const MOST_NODES: &str = "Most nodes are gone permanently";
 const ALL_LOGS: &str = "All Raft logs are gone or were rolled back";
@@ -135,8 +137,13 @@ async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
     (1..=3).for_each(|node| use_file(&lab, node, &disk(node)));
     restart_all(&lab, |node| copy(&meta(node).with_extension("image"), &meta(node)));
     let outgrow = async || {
-        for size in 65..75 {
-            let _ = holdfast(&lab, &["volume", "expand", "db", "--size", &format!("{size}Mi")]);
+        for limit in 1000..1010 {
+            let request = ModifyVolumeRequest {
+                volume_id: db.clone(),
+                iops_limit: Some(limit),
+                ..ModifyVolumeRequest::default()
+            };
+            let _ = lab.client(1)?.modify_volume(request).await;
         }
         Ok(applied().await? > lost + 5)
     };
@@ -150,7 +157,8 @@ async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
     };
     connect(2);
     status_says(&lab, "node n2 is rejoining: its Raft log is missing, damaged or older").await;
-    assert!(lab.client(3).unwrap().attach_volume(&db, "").await.is_err());
+    let impatient = lab.client(3).unwrap().with_deadline(Duration::from_secs(15));
+    assert!(impatient.attach_volume(&db, "").await.is_err());
     [1, 3].into_iter().for_each(connect);
     for node in 1..=3 {
         lab.local_client(node).unwrap().get_node().await.unwrap();

@@ -11,7 +11,7 @@ use crate::executor::Executor;
 use crate::net::Net;
 use crate::node::{Node, index};
 use crate::operator::{NodeRemoval, Operator, Workload};
-use crate::plan::{Fault, Plan, Theme};
+use crate::plan::{Plan, Theme};
 use crate::queue::Queue;
 use crate::rng::Rng;
 use crate::trace::Trace;
@@ -61,8 +61,6 @@ pub struct Options {
     pub keep_trace: bool,
     /// Faults of the plan to leave out, by number.
     pub without: Vec<bool>,
-    /// Faults to inject in place of the seed's own.
-    pub faults: Option<Vec<Fault>>,
     /// The bug to plant; needs the feature `planted-bugs`.
     pub plant: Option<Bug>,
 }
@@ -128,10 +126,6 @@ impl World {
         let several_pools = seed % 4 == 1;
         if several_pools {
             crate::pools::add_faults(&mut plan, count as usize, length, &mut Rng::new(seed, 22));
-        }
-        if let Some(faults) = &options.faults {
-            plan = Plan::default();
-            plan.add(faults.clone());
         }
         // In a nearly full pool, extents are reused as soon as they are freed.
         let tight = match plan.theme {

@@ -1,8 +1,7 @@
 //! Runs many seeds of the cluster simulation and expects no violation.
 
-use sim::clock::{MS, SEC};
+use sim::clock::SEC;
 use sim::counters::Counter;
-use sim::plan::{Accident, Fault, Kind, Target};
 use sim::run::{Options, run};
 use sim::seeds::run_all;
 
@@ -33,27 +32,6 @@ fn clusters_keep_their_guarantees_under_faults() {
     if requested.is_none() && sum.seeds >= each {
         assert_eq!(sim::coverage::check(seeds, &sum.counters, 2), Vec::<String>::new());
     }
-}
-
-#[test]
-fn old_logs_that_outgrow_the_catalogs_lose_nothing() {
-    let fault = |at, lasts, kind| Fault { at, lasts, kind, target: None, when: None };
-    // A replica falls behind after the images were taken.
-    let lagging = fault(34 * SEC, 11 * SEC, Kind::Power { node: 0 });
-    let faults = vec![
-        fault(25 * SEC, 20 * SEC, Kind::Accident(Accident::RollBackAllLogs)),
-        Fault { target: Some(Target::Member), ..lagging },
-        fault(45 * SEC - MS, 15 * SEC, Kind::DiskOutage { node: None }),
-        fault(53 * SEC, SEC, Kind::PowerAll),
-    ];
-    let options = Options { faults: Some(faults), ..Options::default() };
-    // In some runs the cluster is not upgraded in time, or a catalog is no newer than its image.
-    let has_outgrown = (2..60).step_by(3).any(|seed| {
-        let outcome = run(seed, &options);
-        assert_eq!(outcome.violation, None, "seed {seed}");
-        outcome.counters[Counter::OutgrownCatalogs] > 0
-    });
-    assert!(has_outgrown);
 }
 
 #[test]

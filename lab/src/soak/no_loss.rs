@@ -4,13 +4,16 @@
 //! shows that only for the blocks that PostgreSQL reads.
 
 use super::pod::Pod;
-use super::{POLL_INTERVAL, STEP_TIMEOUT};
 use crate::cluster::Lab;
 use crate::witness::Witness;
 use anyhow::{Context as _, Result, ensure};
 use std::path::PathBuf;
+use std::time::Duration;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
+
+const SCRUB_TIMEOUT: Duration = Duration::from_secs(600);
+const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 fn witness_file(pod: &Pod) -> PathBuf {
     pod.postgres.layout().target_path(pod.node, &pod.volume.volume_id).join("witness")
@@ -35,8 +38,8 @@ pub(super) async fn check_witness(pod: &Pod, witness: Witness) -> Result<()> {
 /// Scrubs until both replicas are intact and equal. A bad sector may stall its replica out of the ISR, and
 /// so fail a scrub.
 pub(super) async fn scrub(lab: &Lab, pod: &Pod) -> Result<()> {
-    let client = lab.local_client(pod.node)?.with_deadline(STEP_TIMEOUT);
-    let end = Instant::now() + STEP_TIMEOUT;
+    let client = lab.local_client(pod.node)?.with_deadline(SCRUB_TIMEOUT);
+    let end = Instant::now() + SCRUB_TIMEOUT;
     loop {
         let outcome = client.compare_replicas(&pod.volume.volume_id).await;
         if let Ok(found) = &outcome
@@ -50,8 +53,8 @@ pub(super) async fn scrub(lab: &Lab, pod: &Pod) -> Result<()> {
                 return Ok(());
             }
         }
-        ensure!(Instant::now() < end, "no clean scrub within {STEP_TIMEOUT:?}: {outcome:?}");
+        ensure!(Instant::now() < end, "no clean scrub within {SCRUB_TIMEOUT:?}: {outcome:?}");
         tracing::info!(?outcome, "the scrub is repeated");
-        sleep(20 * POLL_INTERVAL).await;
+        sleep(RETRY_BACKOFF).await;
     }
 }

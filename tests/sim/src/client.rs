@@ -144,8 +144,7 @@ impl World {
         let (skip, some) = self.part(len);
         let begin = offset + skip;
         let write = |fua| Kind::Write { block, count, fua };
-        self.next_io += 1;
-        let id = IoId(self.next_io);
+        let id = self.new_io_id();
         let discards = self.operator.workload.discards;
         let (kind, op) = match self.rng.below(99 + discards) {
             0..42 => (Kind::Read { block, count }, BlockOp::Read { offset, len: len as u32 }),
@@ -239,11 +238,15 @@ impl World {
         }
     }
 
+    pub(crate) fn new_io_id(&mut self) -> IoId {
+        self.next_io += 1;
+        IoId(self.next_io)
+    }
+
     /// Submits a read of `(block, count)`, or a flush for `None`.
     pub(crate) fn submit_extra(&mut self, client: usize, read: Option<(u32, u32)>) {
         let Phase::Active(epoch) = self.clients[client].phase else { return };
-        self.next_io += 1;
-        let id = IoId(self.next_io);
+        let id = self.new_io_id();
         let volume = self.clients[client].volume;
         let (kind, op) = match read {
             Some((block, count)) => (

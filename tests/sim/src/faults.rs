@@ -497,6 +497,10 @@ impl World {
         attached.is_some_and(|attached| !attached.engine.is_flushed())
     }
 
+    fn remember_rot(&mut self, rotten: Rotten) {
+        self.corrupted.push(rotten);
+    }
+
     /// A time by which all faults have ended.
     #[must_use]
     pub fn last_fault(&self) -> Time {

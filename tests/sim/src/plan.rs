@@ -2,7 +2,6 @@
 //! can omit individual faults.
 
 mod accident;
-mod bad_sectors;
 
 pub use accident::Accident;
 
@@ -497,7 +496,7 @@ impl Plan {
                 faults.push(Fault { target, when, ..fault(Kind::SlowDisk { node, by }, lasts) });
                 lasts
             }
-            Theme::BadSectors => bad_sectors::scenario(at, rng, faults),
+            Theme::BadSectors => bad_sector_scenario(at, rng, faults),
             Theme::IsrShrink => {
                 // The dropped replica has all writes, and returns soon.
                 let away = rng.between(2_200, 11_000) * MS;
@@ -617,5 +616,42 @@ impl Plan {
     #[must_use]
     pub fn end(&self) -> Time {
         self.faults.iter().map(|fault| fault.at + fault.lasts).max().unwrap_or(0)
+    }
+}
+
+/// Adds a bad block and one ordinary event, from `at` on. Returns their duration.
+fn bad_sector_scenario(at: Time, rng: &mut Rng, faults: &mut Vec<Fault>) -> Time {
+    let pick = rng.bits();
+    let unreadable = Kind::ReadError { node: 0, pick };
+    let damage = if rng.chance(60) { unreadable } else { Kind::Rot { node: 0, pick } };
+    let mut add = |delay, lasts, kind, target| {
+        faults.push(Fault { at: at + delay, lasts, kind, target, when: None });
+    };
+    match rng.below(6) {
+        // One replica has bad blocks, and the other leaves, often for long enough to be replaced.
+        0..2 => {
+            let away = rng.between(12, 30) * SEC;
+            add(0, away, unreadable, Some(Target::AttachedNode));
+            add(MS, away, Kind::Power { node: 0 }, Some(Target::Member));
+            away
+        }
+        // The blocks go bad while the other replica is away.
+        2 => {
+            let away = rng.between(8, 30) * SEC;
+            add(0, away, Kind::Power { node: 0 }, Some(Target::Member));
+            add(rng.below(4 * SEC), away, damage, Some(Target::Survivor));
+            away
+        }
+        // The power cut takes the checksums of the bad blocks.
+        3..5 => {
+            add(0, 5 * SEC, unreadable, Some(Target::Survivor));
+            add(MS, rng.between(20, 2_500) * MS, Kind::PowerAll, None);
+            5 * SEC
+        }
+        // The blocks stay unnoticed until the operator moves or removes a replica.
+        _ => {
+            add(0, SEC, unreadable, Some(Target::Member));
+            SEC
+        }
     }
 }

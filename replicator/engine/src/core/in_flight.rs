@@ -42,6 +42,16 @@ pub struct Notes {
     pub backlog: u64,
 }
 
+impl Notes {
+    pub fn note_repair(&mut self) {
+        self.repaired = true;
+    }
+
+    pub fn note_deferral(&mut self, is_resyncing: bool) {
+        self.found_no_resync = !is_resyncing;
+    }
+}
+
 impl InFlightRequest {
     pub fn purpose(&self) -> Purpose {
         self.purpose

@@ -34,7 +34,7 @@ pub(super) fn defer(cx: &mut impl Context<Foreground>, seq: u64) -> bool {
     if holds_lock || is_in_vain || retry.since(req.arrived()) > max_wait {
         return false;
     }
-    req.notes.found_no_resync = !is_resyncing;
+    req.notes.note_deferral(is_resyncing);
     req.clear_avoided();
     cx.own().reads.deferred.push_back(DeferredRead { seq, retry });
     true

@@ -184,7 +184,7 @@ fn unreadable(cx: &mut impl Context<Foreground>, seq: u64) {
         && !req.notes.repaired
         && u64::from(len) != BLOCK
     {
-        req.notes.repaired = true;
+        req.notes.note_repair();
         req.clear_avoided();
         cx.raise(Event::Unreadable(offset..offset + u64::from(len), seq));
     } else if let Some(io) = req.io()

@@ -261,7 +261,7 @@ fn no_block_costs_anything_at_any_step_of_a_checkpoint() {
 fn no_flipped_bit_makes_the_label_look_like_another_partition_table() {
     for size in [POOL_SIZE, 2 * POOL_SIZE] {
         let mut disk = Node::new(POOL_SIZE).disk;
-        disk.blocks.media.resize((size / BLOCK) as usize, None);
+        disk.extend_with_zeros(size);
         // The MBR's entries, the GPT's header and its first entry, and the zeros after the table.
         for byte in (446..1152).chain([30_000]) {
             disk.edit(byte, 1)[0] ^= 1 << (byte % 8);

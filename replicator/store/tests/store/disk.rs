@@ -47,6 +47,16 @@ impl SimDisk {
         self.blocks.media.resize((size / BLOCK) as usize, Some(other));
     }
 
+    /// Enlarges the device with space that reads as zeros.
+    pub fn extend_with_zeros(&mut self, size: u64) {
+        self.blocks.media.resize((size / BLOCK) as usize, None);
+    }
+
+    /// The unreadable sectors become readable by themselves, as weak ones sometimes do.
+    pub fn recover_sectors(&mut self) {
+        self.blocks.unreadable.clear();
+    }
+
     /// The current content of a range, which need not be aligned.
     pub fn bytes(&self, offset: u64, len: usize) -> Vec<u8> {
         let skipped = offset % BLOCK;

@@ -63,7 +63,7 @@ pub struct Node {
     /// Returns the errno with which an operation should fail, if any.
     pub fault: Option<fn(&DiskOp) -> Option<i32>>,
     /// How long the read of a bad sector takes. The disk does nothing else meanwhile.
-    pub read_error_delay: std::time::Duration,
+    read_error_delay: std::time::Duration,
     /// The number of requests that have met a bad sector. Adjacent reads are merged into one request.
     pub failed_requests: u32,
     /// The reads of a failed request that have yet to complete.
@@ -182,6 +182,11 @@ impl Node {
     /// Reads that include this pool offset fail until it is written.
     pub fn fail_reads_of(&mut self, offset: u64) {
         self.disk.blocks.unreadable.insert((offset / BLOCK) as u32);
+    }
+
+    /// From now on, a read of a bad sector takes this long to fail.
+    pub fn delay_read_errors(&mut self, delay: std::time::Duration) {
+        self.read_error_delay = delay;
     }
 
     pub fn heal(&mut self) {

@@ -1,7 +1,7 @@
 //! Checks that only a fault or an informed administrator destroys the last intact copy of a block (R37).
 //!
 //! A flushed block is watched from the moment at which a disk damages it, in every volume and snapshot,
-//! until it is overwritten, deleted, or intact on all replicas. Its copies are read from the disks.
+//! until it is overwritten, deleted, or intact on all replicas. The checker reads it from the disks.
 //!
 //! Checked:
 //! - At every commit and every round of the operator: a block that had an intact copy still has one. A
@@ -11,71 +11,18 @@
 //! Not checked: replicas that have never been in sync or that have failed, clusters that have not finalized
 //! their upgrade, and runs in which Raft logs are lost or rolled back.
 
+mod state;
+
+pub use state::LastCopies;
+
 use crate::counters::Counter;
 use crate::drive::DiskId;
 use crate::node::index;
 use crate::world::World;
-use core::ops::Range;
 use metadata::{ClusterVersion, Replica, ReplicaState, SnapshotState, State, Volume};
-use std::collections::{BTreeMap, BTreeSet};
-use types::{BLOCK, Buf, ReplicaId, SECTOR, SnapshotId, VolumeId};
-
-/// A block of a snapshot, or of the head.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    volume: VolumeId,
-    snapshot: Option<SnapshotId>,
-    block: u32,
-}
-
-#[derive(Debug)]
-struct Watched {
-    content: Buf,
-    /// The replicas that had it when they were last seen.
-    intact: BTreeSet<ReplicaId>,
-}
-
-/// The state of this checker.
-#[derive(Debug, Default)]
-pub struct LastCopies {
-    pub(crate) is_enabled: bool,
-    watched: BTreeMap<Place, Watched>,
-    /// The volumes for which an administrator has used `accept-loss --force`.
-    given_up: BTreeSet<VolumeId>,
-    /// The blocks whose loss was accepted.
-    zeroed: BTreeSet<Place>,
-}
-
-fn head(volume: VolumeId, blocks: Range<u32>) -> Range<Place> {
-    let place = |block| Place { volume, snapshot: None, block };
-    place(blocks.start)..place(blocks.end)
-}
-
-impl LastCopies {
-    /// Whether any of these blocks of the head is watched.
-    pub(crate) fn watches(&self, volume: VolumeId, blocks: Range<u32>) -> bool {
-        self.watched.range(head(volume, blocks)).next().is_some()
-    }
-
-    pub(crate) fn overwritten(&mut self, volume: VolumeId, blocks: Range<u32>) {
-        self.watched.extract_if(head(volume, blocks), |_, _| true).for_each(drop);
-    }
-
-    pub(super) fn was_zeroed(&self, volume: VolumeId, block: u32) -> bool {
-        self.zeroed.contains(&Place { volume, snapshot: None, block })
-    }
-
-    /// Called when the data of `volume` go back in time.
-    pub(crate) fn forget_volume(&mut self, volume: VolumeId) {
-        self.watched.retain(|place, _| place.volume != volume);
-    }
-
-    /// The call may be carried out much later, so nothing more is expected of `volume`.
-    pub(crate) fn give_up(&mut self, volume: VolumeId) {
-        self.forget_volume(volume);
-        self.given_up.insert(volume);
-    }
-}
+use state::{Place, Watched};
+use std::collections::BTreeSet;
+use types::{BLOCK, Buf, ReplicaId, SECTOR, VolumeId};
 
 impl World {
     /// Watches `block` in all volumes and snapshots, because any of them may share the one that is about to
@@ -241,9 +188,9 @@ impl World {
         self.checks.last_copy.zeroed.insert(Place { volume: id, snapshot: None, block });
         let Some(volume) = self.checks.volume(id) else { return };
         let Some(epoch) = self.attached_mut(n, id).map(|attached| attached.epoch) else { return };
-        self.next_io += 1;
+        let io = self.new_io_id();
         let sectors = (offset / SECTOR) as u32..((offset + BLOCK) / SECTOR) as u32;
-        self.checks.blocks[volume].write_begins(self.next_io, sectors, true, epoch);
+        self.checks.blocks[volume].write_begins(io.0, sectors, true, epoch);
         self.counters.count(Counter::AcceptedBlocks, 1);
     }
 }

@@ -88,7 +88,9 @@ impl World {
                 return false;
             }
             let bad = self.drive(at).disk.block(place.offset).cloned();
-            self.corrupted.extend(bad.map(|bad| Rotten { disk: at, good, bad }));
+            if let Some(bad) = bad {
+                self.remember_rot(Rotten { disk: at, good, bad });
+            }
         }
         self.disk_has_changed(at);
         true

@@ -9,7 +9,7 @@ const READ_ERROR: Reply = Reply::Failed(WireError::Disk { errno: 5 });
 /// Like [`written`], on a desktop disk that cannot read these blocks.
 fn with_bad_blocks(blocks: &[u64]) -> (Node, SessionId) {
     let (mut node, session) = written();
-    node.read_error_delay = DELAYS[2];
+    node.delay_read_errors(DELAYS[2]);
     for block in blocks {
         node.fail_reads_of(stored(&node, None, *block));
     }
@@ -34,7 +34,7 @@ fn suspect(node: &mut Node, session: SessionId) -> Option<u32> {
 fn a_bad_sector_is_read_twice_from_its_discovery_to_its_repair() {
     for delay in DELAYS {
         let (mut node, session) = with_bad_blocks(&[100]);
-        node.read_error_delay = delay;
+        node.delay_read_errors(delay);
         snapshot(&mut node, session, 1);
         assert_eq!(node.ask(session, Request::Hash { offset: 0, len: MIB }), READ_ERROR);
         for version in [Some(id(1)), None] {
@@ -59,7 +59,7 @@ fn each_further_bad_sector_of_a_check_is_read_once() {
 fn only_the_bad_block_fails_in_whatever_order_its_neighbours_are_read() {
     for seed in 0..100 {
         let (mut node, session) = with_bad_blocks(&[3]);
-        node.read_error_delay = DELAYS[2] * (seed as u32 % 2);
+        node.delay_read_errors(DELAYS[2] * (seed as u32 % 2));
         let mut rng = Rng::from_seed(seed);
         let len = 8 * BLOCK as u32;
         let check = Request::Check { snapshot: None, base: None, offset: 0, len, trust: false };
@@ -92,7 +92,7 @@ fn a_sector_that_recovers_is_read_again() {
     assert_eq!(node.ask(session, Request::Read { offset: 0, len: MIB as u32 }), READ_ERROR);
     assert_eq!(node.failed_requests, 3);
 
-    node.disk.blocks.unreadable.clear();
+    node.disk.recover_sectors();
     node.pass(300_000);
     assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
 }
@@ -110,7 +110,7 @@ fn a_late_error_says_nothing_about_a_block_that_was_written_meanwhile() {
     node.fail_reads_of(offset);
     node.resume([isolated]);
     node.complete_all();
-    node.disk.blocks.unreadable.clear();
+    node.disk.recover_sectors();
     assert_eq!(node.failed_requests, 2);
     assert_eq!(node.read(session, 3 * BLOCK, BLOCK as u32), filled(BLOCK, 2));
 }

@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::plan::Theme;
 use crate::rng::Rng;
 use crate::world::World;
-use metadata::{SnapshotState, State, Volume};
+use metadata::{Replica, SnapshotState, State, Volume};
 use types::{BLOCK, Buf, ReplicaId, SECTOR, SnapshotId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,7 +60,11 @@ impl World {
         damage: Damage,
     ) -> bool {
         // Nothing can notice damage between the last read of a block and the deletion of its other copy.
-        let has_surplus = |record: &Volume| record.replicas.len() > record.repl as usize;
+        // A seeded replica has yet to be read.
+        let counts = |other: &&Replica| other.replica != replica || other.seed.is_none();
+        let has_surplus = |record: &Volume| {
+            record.replicas.values().filter(counts).count() > record.repl as usize
+        };
         let pool = self.pool_id(at);
         let is_here = |record: &&Volume| record.replicas.values().any(|r| r.pool == pool);
         if state.volumes.values().filter(is_here).any(has_surplus) {

@@ -5,6 +5,7 @@ use crate::node::index;
 use crate::plan::Theme;
 use crate::world::World;
 use metadata::{ClusterVersion, Lifecycle, NewReplica, State, Volume};
+use types::BLOCK;
 
 impl World {
     pub(super) fn handle_losses(&mut self, state: &State) {
@@ -18,8 +19,9 @@ impl World {
             {
                 self.accept_loss(record, false);
             }
-            if self.plan.theme == Theme::BadSectors && !self.healing && self.rng.one_in(10) {
-                self.move_clone_to_damaged_relative(state, record);
+            if self.plan.theme == Theme::BadSectors && !self.healing {
+                self.move_clone_to_relative(state, record);
+                self.damage_seeded_replica(state, record);
             }
         }
     }
@@ -45,23 +47,36 @@ impl World {
         });
     }
 
-    /// Damages a block of a clone's snapshot in a pool, and then moves the clone's only replica there.
-    fn move_clone_to_damaged_relative(&mut self, state: &State, record: &Volume) {
+    /// Moves the only replica of a clone to a pool that has its snapshot.
+    fn move_clone_to_relative(&mut self, state: &State, record: &Volume) {
         let Some(snapshot) = record.source.and_then(|source| source.snapshot()) else { return };
         let Some(origin) = state.snapshots.get(&snapshot) else { return };
-        let Some(volume) = self.checks.volume(origin.volume) else { return };
         let is_movable = record.lifecycle == Lifecycle::Live && record.replicas.len() == 1;
         let Some(from) = record.replicas.values().next().filter(|_| is_movable) else { return };
         let mut relatives = state.volumes[&origin.volume].replicas.values();
         let Some(relative) = relatives.find(|replica| replica.node != from.node) else { return };
-        let written: Vec<u32> = self.checks.blocks[volume].written().collect();
-        let Some(block) = self.rng.pick(&written) else { return };
-        let at = self.disk_with(index(relative.node), relative.pool);
-        if state.version >= ClusterVersion::LAST_COPY
-            && self.damage_block(state, at, (relative.replica, Some(snapshot)), block, Damage::Rot)
-        {
+        if state.version >= ClusterVersion::LAST_COPY {
             let to = NewReplica { seed: Some(snapshot), ..self.new_replica(relative.location()) };
             self.move_replica(record, from, to);
+        }
+    }
+
+    /// Damages a block that a new replica has from its seed. An earlier damage would mostly be repaired
+    /// through the relative.
+    fn damage_seeded_replica(&mut self, state: &State, record: &Volume) {
+        for replica in record.replicas.values() {
+            let Some(seed) = replica.seed.and_then(|seed| state.snapshots.get(&seed)) else {
+                continue;
+            };
+            let Some(origin) = self.checks.volume(seed.volume) else { continue };
+            let at = self.disk_with(index(replica.node), replica.pool);
+            let Some(store) = self.store(at) else { continue };
+            let is_stored = |block: &u32| {
+                store.locate(replica.replica, None, u64::from(*block) * BLOCK).flatten().is_some()
+            };
+            let stored: Vec<u32> = self.checks.blocks[origin].written().filter(is_stored).collect();
+            let Some(block) = self.rng.pick(&stored) else { continue };
+            self.damage_block(state, at, (replica.replica, None), block, Damage::Unreadable);
         }
     }
 }

@@ -27,7 +27,9 @@ use types::{BLOCK, Buf, ReplicaId, SECTOR, VolumeId};
 impl World {
     /// Watches `block` in all volumes and snapshots, because any of them may share the one that is about to
     /// be damaged.
-    pub(crate) fn watch_block(&mut self, state: &State, block: u32) {
+    pub(crate) fn watch_block(&mut self, block: u32) {
+        // After a power cut, the only running node may list a stale replica as in sync.
+        let Some(state) = &self.committed_state() else { return };
         if !self.checks.last_copy.is_enabled || state.version < ClusterVersion::LAST_COPY {
             return;
         }

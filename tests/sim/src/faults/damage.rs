@@ -83,7 +83,7 @@ impl World {
             return false;
         }
 
-        self.watch_block(state, block);
+        self.watch_block(block);
         if damage == Damage::Unreadable {
             self.drive_mut(at).disk.make_unreadable(place.offset);
         } else {

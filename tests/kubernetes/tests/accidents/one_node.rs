@@ -1,10 +1,10 @@
 //! The node with the only replica of a database is reinstalled or renamed.
 
 use super::support::{REINSTALL, at_next_boot, healthy, kubectl, lab, runbook, says, write};
-use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
+use kubernetes::{TIMEOUT, poll};
 
 const NAME: &str = "holdfast-e2e-single";
 const CLASS: &str = "
@@ -15,10 +15,23 @@ provisioner: csi.holdfast.dev
 volumeBindingMode: WaitForFirstConsumer
 parameters: {repl: '1', placement: local}";
 
+/// Waits until the new class has capacity on n3. Until then, the scheduler would choose another node.
+fn await_capacity(cluster: &Fixture) {
+    let list = "get csistoragecapacities -A --no-headers -o \
+        custom-columns=CLASS:.storageClassName,NODE:.nodeTopology.matchLabels,BYTES:.capacity";
+    let is_usable = |line: &str| {
+        let bytes = line.split_whitespace().last();
+        line.starts_with(NAME) && line.contains("n3") && !matches!(bytes, Some("0" | "<none>"))
+    };
+    let published = poll(TIMEOUT, || kubectl(cluster, list).lines().any(is_usable).then_some(()));
+    assert!(published.is_some(), "no capacity on n3 in: {}", kubectl(cluster, list));
+}
+
 /// Runs `accident` while a database is pinned to its only replica on n3, and audits its ledger.
 fn with_database(cluster: &Fixture, accident: impl FnOnce()) {
     let namespace = Namespace::new(cluster, NAME).unwrap();
     namespace.apply(CLASS).unwrap();
+    await_capacity(cluster);
     let spec = Spec { class: NAME, node: Some("n3".into()), ..Spec::default() };
     let postgres = Postgres::start(cluster, &namespace, &spec).unwrap();
     assert_eq!(postgres.node(0).unwrap(), "n3");

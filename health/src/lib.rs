@@ -13,6 +13,7 @@ mod condition;
 mod contents;
 mod damage;
 pub mod drain;
+pub mod failover_time;
 mod filesystems;
 pub mod kubernetes;
 pub mod maintenance;

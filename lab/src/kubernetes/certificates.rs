@@ -6,15 +6,18 @@ use crate::exec::run;
 use crate::layout::Layout;
 use anyhow::{Context as _, Result};
 use std::fs;
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
-/// Port of the API server in the hub.
-pub(super) const API_PORT: u16 = 6443;
+/// Where the keys and certificates are.
+pub(super) fn directory(cluster: &Cluster) -> PathBuf {
+    cluster.layout.dir.join("certificates")
+}
 
 /// Writes the keys, the certificates, and the kubeconfig files for kubectl and kubelet.
 pub(super) fn write(cluster: &Cluster) -> Result<()> {
     let layout = &cluster.layout;
-    let dir = layout.dir.join("certificates");
+    let dir = directory(cluster);
     fs::create_dir_all(&dir)?;
     let at = |name: &str| dir.join(name).display().to_string();
     openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", &at("ca.key")])?;
@@ -43,14 +46,17 @@ pub(super) fn write(cluster: &Cluster) -> Result<()> {
     );
     sign(&dir, "api", "/CN=kube-apiserver", &names)?;
     sign(&dir, "admin", "/O=system:masters/CN=admin", "DNS:admin")?;
-    fs::write(layout.dir.join("kubeconfig"), kubeconfig(cluster, &dir, "admin")?)?;
+    fs::write(layout.dir.join("kubeconfig"), kubeconfig(cluster, "admin", cluster.api())?)?;
     for node in 1..=cluster.nodes {
         let name = Layout::node_name(node);
         let subject = format!("/O=system:nodes/CN=system:node:{name}");
         sign(&dir, &name, &subject, &format!("DNS:{name}"))?;
         fs::create_dir_all(layout.node_dir(node))?;
         fs::copy(dir.join("ca.crt"), layout.node_dir(node).join("ca.crt"))?;
-        fs::write(layout.node_dir(node).join("kubeconfig"), kubeconfig(cluster, &dir, &name)?)?;
+        fs::write(
+            layout.node_dir(node).join("kubeconfig"),
+            kubeconfig(cluster, &name, cluster.api_of_nodes())?,
+        )?;
     }
     Ok(())
 }
@@ -92,14 +98,14 @@ fn sign(dir: &Path, name: &str, subject: &str, names: &str) -> Result<()> {
     ])
 }
 
-/// Returns a kubeconfig that authenticates with the certificate `name`.
-fn kubeconfig(cluster: &Cluster, dir: &Path, name: &str) -> Result<String> {
+/// Returns a kubeconfig for the API server at `address` that authenticates with the certificate `name`.
+pub(super) fn kubeconfig(cluster: &Cluster, name: &str, address: SocketAddr) -> Result<String> {
+    let dir = directory(cluster);
     let data = |file: String| -> Result<String> {
         let path = dir.join(file);
         let text = run("base64", &[Path::new("--wrap=0"), &path]);
         text.with_context(|| format!("reading {}", path.display()))
     };
-    let address = std::net::SocketAddr::new(cluster.hub_ip(), API_PORT);
     Ok(serde_json::json!({
         "apiVersion": "v1", "kind": "Config", "current-context": "lab",
         "clusters": [{"name": "lab", "cluster": {

@@ -1,5 +1,6 @@
 //! A running Kubernetes cluster: its saved state, and access to its nodes and its API server.
 
+use super::Tuning;
 use crate::exec::run;
 use crate::layout::Layout;
 use crate::process::{ProcessId, wait_until};
@@ -25,6 +26,8 @@ pub(super) struct State {
     pub(super) ipv6: bool,
     #[serde(default)]
     pub(super) guests: u64,
+    #[serde(default)]
+    pub(super) stacked: Option<Tuning>,
     /// The parent of each node's init process.
     pub(super) machines: BTreeMap<u64, ProcessId>,
 }
@@ -64,6 +67,8 @@ pub struct Cluster {
     pub(super) ipv6: bool,
     /// How many of the last nodes run in user-mode Linux.
     pub(super) guests: u64,
+    /// Set if the control plane runs on the nodes.
+    pub(super) stacked: Option<Tuning>,
 }
 
 impl Cluster {
@@ -80,6 +85,7 @@ impl Cluster {
             programs: state.programs,
             ipv6: state.ipv6,
             guests: state.guests,
+            stacked: state.stacked,
         })
     }
 

@@ -1,6 +1,6 @@
 //! Fault injection for the nodes of a Kubernetes cluster, for users and for tests.
 
-use super::{Cluster, control, node, objects};
+use super::{Cluster, balancer, control, leaders, node, objects};
 use crate::exec::run;
 use crate::layout::Layout;
 use crate::net::{self, Cut};
@@ -92,6 +92,12 @@ impl Cluster {
             "api-cut" => self.signal_api(Signal::SIGSTOP),
             "api-heal" => self.signal_api(Signal::SIGCONT),
             "new-control-plane" => self.replace_control_plane(),
+            "lead-controller-manager" => {
+                leaders::move_lease(self, "kube-controller-manager", number()?)
+            }
+            "lead-scheduler" => leaders::move_lease(self, "kube-scheduler", number()?),
+            "lead-etcd" => leaders::move_etcd_leader(self, number()?),
+            "serve-kubelets" => balancer::concentrate_on(self, number()?),
             _ => bail!("unknown fault {name:?}"),
         }
     }

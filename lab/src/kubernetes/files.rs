@@ -31,18 +31,12 @@ const SCRIPTS: [(&str, &str); 14] = [
 ];
 
 /// The names of the fault injection scripts (see `tests/kubernetes/src/fixture.rs`).
-const FAULTS: [&str; 10] = [
-    "cut",
-    "heal",
-    "link-down",
-    "link-up",
-    "crash",
-    "shutdown",
-    "boot",
-    "api-cut",
-    "api-heal",
-    "new-control-plane",
-];
+const FAULTS: [&str; 7] = ["cut", "heal", "link-down", "link-up", "crash", "shutdown", "boot"];
+/// Those for a control plane in the hub.
+const HUB_FAULTS: [&str; 3] = ["api-cut", "api-heal", "new-control-plane"];
+/// The scripts that move a role of a stacked control plane to a node.
+const ROLES: [&str; 4] =
+    ["lead-controller-manager", "lead-scheduler", "lead-etcd", "serve-kubelets"];
 
 pub(super) fn script(dir: &Path, name: &str) -> PathBuf {
     dir.join("scripts").join(name)
@@ -118,7 +112,9 @@ pub(super) fn write_commands(cluster: &Cluster, holdfast: &Path) -> Result<()> {
     };
     executable(&faults.join("in"), &command("exec"))?;
     executable(&faults.join("fault"), &command("fault \"$(basename \"$0\")\""))?;
-    for name in FAULTS {
+    for name in
+        FAULTS.iter().chain(if cluster.stacked.is_some() { &ROLES[..] } else { &HUB_FAULTS })
+    {
         symlink("fault", faults.join(name))?;
     }
     Ok(())

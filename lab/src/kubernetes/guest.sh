@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs node.sh in user-mode Linux, whose kernel has an NFS client. The guest sees the host's files, can write only to DIRECTORY, and has
 # its /var on a disk image. Call it in the node's network namespace, with the arguments of node.sh.
-#   guest.sh GROUP DIRECTORY PROGRAMS NAME ADDRESS PODS API
+#   guest.sh GROUP DIRECTORY PROGRAMS NAME ADDRESS PODS DNS
 set -eu
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 directory=$2 address=$5

@@ -1,9 +1,16 @@
 //! The addresses of a Kubernetes cluster, which are either all IPv4 or all IPv6.
 
-use super::Cluster;
+use super::{Cluster, Tuning};
 use crate::exec::run;
 use anyhow::Result;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+/// The port of each API server, and of their load balancer.
+pub(super) const API_PORT: u16 = 6443;
+/// In a stacked control plane, the API server of the same node.
+pub(super) const LOCAL_API: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), API_PORT);
+/// The address of the Service kube-dns in `coredns.yaml`.
+const DNS_SERVICE: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
 impl Cluster {
     /// The cluster's form of an address of the lab's network.
@@ -16,9 +23,27 @@ impl Cluster {
         }
     }
 
-    /// The address of the control plane.
+    /// The address of the hub.
     pub(super) fn hub_ip(&self) -> IpAddr {
         self.ip(self.layout.hub_address())
+    }
+
+    /// The API server in the hub, or the load balancer of a stacked control plane.
+    pub(super) fn api(&self) -> SocketAddr {
+        SocketAddr::new(self.hub_ip(), API_PORT)
+    }
+
+    /// The API server that kubelet and kube-proxy use.
+    pub(super) fn api_of_nodes(&self) -> SocketAddr {
+        match self.stacked {
+            None | Some(Tuning::Balancer) => self.api(),
+            Some(Tuning::Defaults | Tuning::Advised | Tuning::K3s) => LOCAL_API,
+        }
+    }
+
+    /// The name server of all pods.
+    pub(super) fn dns(&self) -> IpAddr {
+        if self.stacked.is_some() { DNS_SERVICE.into() } else { self.hub_ip() }
     }
 
     /// The pod address range of a node.

@@ -40,7 +40,7 @@ pub(super) fn boot(cluster: &Cluster, node: u64) -> Result<ProcessId> {
         Layout::node_name(node),
         address,
         cluster.pods(node),
-        hub,
+        cluster.dns().to_string(),
     ];
     let args: Vec<OsString> = args.into_iter().map(OsString::from).collect();
     let script = if cluster.is_guest(node) {

@@ -2,9 +2,9 @@
 # The init process of a node. It creates namespaces and a cgroup, so that all paths inside look as
 # on an ordinary machine, and then runs containerd, kubelet and kube-proxy. Call it in the node's
 # network namespace.
-#   node.sh GROUP DIRECTORY PROGRAMS NAME ADDRESS PODS API
+#   node.sh GROUP DIRECTORY PROGRAMS NAME ADDRESS PODS DNS
 set -eu
-group=$1 directory=$2 programs=$3 name=$4 address=$5 pods=$6 api=$7
+group=$1 directory=$2 programs=$3 name=$4 address=$5 pods=$6 dns=$7
 
 if [ $$ != 1 ]; then
   # cgroup v2 has one hierarchy; v1 has one per controller.
@@ -106,7 +106,7 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 1%, imagefs.available:
 imageGCHighThresholdPercent: 100
 volumePluginDir: /var/lib/kubelet/volumeplugins
 resolvConf: ""
-clusterDNS: ["$api"]
+clusterDNS: ["$dns"]
 clusterDomain: cluster.local
 KUBELET
 
@@ -118,6 +118,11 @@ keep() { # SERVICE COMMAND...: restarts it whenever it exits
     sleep 1
   done
 }
+# A stacked control plane has one file of flags for each component.
+for flags in /run/node/services/*; do
+  [ -f "$flags" ] || continue
+  keep "${flags##*/}" "/run/programs/${flags##*/}" $(cat "$flags") &
+done
 keep containerd containerd --config /run/containerd.toml &
 until [ -S /run/containerd/containerd.sock ]; do sleep 0.05; done
 keep kubelet /run/programs/kubelet --config=/run/kubelet.yaml --kubeconfig=/run/node/kubeconfig --hostname-override="$name" \

@@ -2,7 +2,7 @@
 //! installed.
 
 use super::cluster::State;
-use super::{Cluster, certificates, chart, control, files, objects};
+use super::{Cluster, Tuning, balancer, certificates, chart, control, files, objects, stacked};
 use crate::net;
 use crate::state::{Registry, check_nodes};
 use anyhow::{Result, bail, ensure};
@@ -34,6 +34,16 @@ pub struct Variant {
     /// Run the last N nodes in user-mode Linux. They are slow, but have an NFS client.
     #[arg(long, default_value_t = 0, value_name = "N", conflicts_with = "ipv6")]
     pub guests: u64,
+    /// Run etcd, the API server, the controller manager and the scheduler on every node, and CoreDNS as
+    /// a pod, so that they fail with their node.
+    #[arg(
+        long,
+        value_name = "TUNING",
+        num_args = 0..=1,
+        default_missing_value = "defaults",
+        conflicts_with_all = ["ipv6", "guests"]
+    )]
+    pub stacked: Option<Tuning>,
     /// Shell commands that each node runs at boot, before containerd starts.
     #[arg(long, value_name = "FILE")]
     pub boot_script: Option<PathBuf>,
@@ -72,6 +82,7 @@ impl Cluster {
             nodes,
             ipv6,
             guests,
+            stacked: plan.variant.stacked,
             programs,
             machines: BTreeMap::new(),
         };
@@ -85,7 +96,10 @@ impl Cluster {
         thread::scope(|scope| {
             let images = scope.spawn(|| files::unpack_images(&cluster, &holdfast));
             certificates::write(&cluster)?;
-            control::start(&cluster)?;
+            match cluster.stacked {
+                None => control::start(&cluster)?,
+                Some(_) => balancer::start(&cluster)?,
+            }
             images.join().map_err(|_| anyhow::anyhow!("the thread that unpacks images panicked"))?
         })?;
         say(&format!("starting {nodes} nodes"));
@@ -95,7 +109,15 @@ impl Cluster {
                 fs::create_dir_all(&hooks)?;
                 fs::copy(script, hooks.join("variant"))?;
             }
+            if let Some(tuning) = cluster.stacked {
+                stacked::configure(&cluster, node, tuning)?;
+            }
             cluster.boot(node)?;
+        }
+        if cluster.stacked.is_some() {
+            cluster.wait_for(&["get", "serviceaccount", "default"])?;
+            objects::prepare(&cluster)?;
+            stacked::install_dns(&cluster)?;
         }
         if bare {
             objects::prepare(&cluster)?;

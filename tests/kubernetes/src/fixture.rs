@@ -22,7 +22,8 @@ pub struct Fixture {
     /// name: `cut` and `heal` (packets are dropped), `link-down` and `link-up`, `crash`, `shutdown`
     /// (SIGTERM to every process first) and `boot`. `api-cut` and `api-heal` make the API server
     /// unreachable and reachable again, and take the argument `all`. So does `new-control-plane`,
-    /// which only the lab has.
+    /// which only the lab has. With a stacked control plane, `lead-controller-manager`,
+    /// `lead-scheduler`, `lead-etcd` and `serve-kubelets` move that role to a node.
     faults: Option<PathBuf>,
     /// The image for the database and its clients: PostgreSQL's programs, plus `pg-start`.
     pub postgres: String,

@@ -25,6 +25,22 @@ while :; do
 done
 "#;
 
+/// Like [`LOOP`], but begins an attempt every 0.1 s, even while earlier ones wait for a node that is down.
+/// The time of a failover then does not depend on the client's timeouts.
+const EAGER_LOOP: &str = r#"
+n=0
+while :; do
+  n=$((n + 1))
+  at=$EPOCHREALTIME
+  echo "sent $n"
+  if why=$(timeout 10 psql "host=$1 user=postgres" -qtAX -c "insert into $0 values ($n)" 2>&1)
+  then echo "ack $n $at $EPOCHREALTIME"
+  else echo "fail $n $at $EPOCHREALTIME $? ${why//$'\n'/ }"
+  fi &
+  sleep 0.1
+done
+"#;
+
 /// A client pod, and the table of the same name in the namespace's database.
 #[derive(Debug)]
 pub struct Ledger<'a> {
@@ -68,23 +84,10 @@ impl<'a> Ledger<'a> {
     /// # Errors
     /// If kubectl fails.
     pub fn start(cluster: &'a Fixture, namespace: &'a Namespace, node: &str) -> Result<Self> {
-        Self::named(cluster, namespace, node, "ledger")
+        Self::of(Server { pod: "pg-0", host: "pg-0.pg" }, cluster, namespace, node, "ledger")
     }
 
-    /// Like [`Self::start`], with another name than `ledger` (lower-case letters and digits).
-    ///
-    /// # Errors
-    /// If kubectl fails.
-    pub fn named(
-        cluster: &'a Fixture,
-        namespace: &'a Namespace,
-        node: &str,
-        name: &str,
-    ) -> Result<Self> {
-        Self::of(Server { pod: "pg-0", host: "pg-0.pg" }, cluster, namespace, node, name)
-    }
-
-    /// Like [`Self::named`], for another database than `pg-0`.
+    /// Like [`Self::start`], for another database than `pg-0`. `name` has lower-case letters and digits.
     ///
     /// # Errors
     /// If kubectl fails.
@@ -95,11 +98,35 @@ impl<'a> Ledger<'a> {
         node: &str,
         name: &str,
     ) -> Result<Self> {
+        Self::launch(LOOP, server, cluster, namespace, node, name)
+    }
+
+    /// Starts a client that tries ten rows a second, and does not wait for one before the next.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn eager(
+        server: Server,
+        cluster: &'a Fixture,
+        namespace: &'a Namespace,
+        node: &str,
+    ) -> Result<Self> {
+        Self::launch(EAGER_LOOP, server, cluster, namespace, node, "ledger")
+    }
+
+    fn launch(
+        script: &str,
+        server: Server,
+        cluster: &'a Fixture,
+        namespace: &'a Namespace,
+        node: &str,
+        name: &str,
+    ) -> Result<Self> {
         let pod = serde_json::json!({
             "apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
             "spec": {
                 "nodeName": node, "terminationGracePeriodSeconds": 0,
-                "containers": [{"name": "ledger", "image": cluster.postgres, "command": ["bash", "-c", LOOP, name, server.host],
+                "containers": [{"name": "ledger", "image": cluster.postgres, "command": ["bash", "-c", script, name, server.host],
                                 "imagePullPolicy": "IfNotPresent"}],
             },
         });

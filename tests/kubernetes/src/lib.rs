@@ -15,6 +15,7 @@ pub mod ledger;
 pub mod postgres;
 pub mod services;
 pub mod stateful_set;
+pub mod timed_cut;
 
 use std::time::{Duration, Instant};
 

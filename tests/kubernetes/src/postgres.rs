@@ -4,6 +4,9 @@ use crate::fixture::{Fixture, Namespace};
 use crate::stateful_set::StatefulSet;
 use anyhow::{Context as _, Result};
 
+/// The Service with a cluster IP, which leads to the pods that are ready.
+pub const SERVICE: &str = "postgres";
+
 /// The StatefulSet `pg` of one namespace.
 #[derive(Debug)]
 pub struct Postgres<'a> {
@@ -52,6 +55,11 @@ apiVersion: v1
 kind: Service
 metadata: {{name: pg}}
 spec: {{clusterIP: None, publishNotReadyAddresses: true, selector: {{app: pg}}, ports: [{{port: 5432}}]}}
+---
+apiVersion: v1
+kind: Service
+metadata: {{name: {SERVICE}}}
+spec: {{selector: {{app: pg}}, ports: [{{port: 5432}}]}}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

@@ -5,3 +5,4 @@ mod accidents;
 mod everyday;
 mod faults;
 mod installation;
+mod stacked;

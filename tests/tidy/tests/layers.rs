@@ -101,7 +101,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("join", &["types", "ca", "client", "health", "hostio", "k8s", "share"]),
-    ("lab", &["types", "hostio", "frontend", "client", "proto", "kit"]),
+    ("lab", &["types", "hostio", "frontend", "client", "proto", "health", "kit"]),
     ("manifests", &[]),
     ("health", &["types", "client", "resources"]),
     ("backup", &["types", "client", "encryption"]),

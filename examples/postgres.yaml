@@ -3,6 +3,12 @@ kind: Service
 metadata: {name: pg}
 spec: {clusterIP: None, selector: {app: pg}, ports: [{port: 5432}]}
 ---
+# Clients connect to this Service. Its address stays the same in a failover, so no cached DNS record delays them.
+apiVersion: v1
+kind: Service
+metadata: {name: pg-rw}
+spec: {selector: {app: pg}, ports: [{port: 5432}]}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: pg}

@@ -30,6 +30,11 @@ pub enum ClusterCommand {
     /// Raises the cluster version, so that the nodes use the formats and features of their new
     /// release. All nodes must have run that release, also those that are down.
     Finalize(crate::confirm::Confirmation),
+    /// Show or change how long a node may be silent before its pods are moved.
+    ///
+    /// The change applies at once, and risks no data. With a shorter timeout, pods move sooner, but
+    /// also for a short stall of a node or its network.
+    FailureTimeout(crate::failure_timeout::Arguments),
     /// Restore the quorum after most nodes, or all Raft logs, were lost or rolled back.
     ///
     /// Rebuilds the cluster's metadata from the Raft logs and pools of all running nodes, shows

@@ -175,7 +175,7 @@ pub async fn run() -> Result<ExitCode> {
         }
         Command::Completion { shell } => manual::completion(Arguments::command(), shell, output),
         Command::Man { directory } => manual::pages(Arguments::command(), &directory),
-        Command::Preflight(arguments) => preflight::preflight(&options, &arguments, output),
+        Command::Preflight(arguments) => preflight::preflight(&options, &arguments, output).await,
         Command::Uninstall(arguments) => {
             options.reject_endpoints("uninstall")?;
             uninstall::uninstall(&options, &arguments, output)
@@ -204,6 +204,9 @@ pub async fn run() -> Result<ExitCode> {
         }
         Command::Cluster(cluster::ClusterCommand::Finalize(confirmation)) => {
             crate::upgrade::finalize(&options.connect().await?, confirmation, output).await
+        }
+        Command::Cluster(cluster::ClusterCommand::FailureTimeout(arguments)) => {
+            crate::failure_timeout::run(&options.connect().await?, arguments, output).await
         }
         Command::Node(NodeCommands::Admit { node }) => {
             crate::admit::admit(&options, &node, output).await

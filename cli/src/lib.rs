@@ -25,6 +25,7 @@ pub mod connection;
 mod detach;
 mod drain;
 mod failovers;
+mod failure_timeout;
 mod gather;
 mod key_files;
 mod lost_files;

@@ -2,6 +2,7 @@
 
 use crate::connection::kubectl::Kubectl;
 use crate::connection::target::TargetOptions;
+use crate::gather::control_plane;
 use crate::node_job::{CONTAINER, InstallationOptions, host_volume, mount};
 use crate::output::{Output, Table};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -17,6 +18,7 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use std::process::Command;
 use std::time::{Duration, Instant};
+use types::FailureTimeout;
 
 /// The default time for the nodes to pull the image and run the checks.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -48,21 +50,24 @@ struct Check {
 /// By node name, its checks.
 type Results = BTreeMap<String, Vec<Check>>;
 
-/// Prints the outcome of each check on each node.
+/// Prints the outcome of each check on each node and, on Kubernetes, how long a failover would take.
 ///
 /// # Errors
 /// If a node lacks a requirement or could not be checked.
-pub fn preflight(
+pub async fn preflight(
     options: &TargetOptions,
     arguments: &PreflightArguments,
     output: Output,
 ) -> Result<()> {
+    let mut failover_time = None;
     let results = if arguments.local {
         locally(arguments)?
     } else {
         let kubectl = options.kubernetes().ok().flatten().context(
             "`holdfast preflight` needs a kubeconfig and no endpoints; to check this machine, pass --local",
         )?;
+        failover_time =
+            Some(control_plane::failover_time(&kubectl, FailureTimeout::DEFAULT.0).await);
         on_kubernetes(&kubectl, arguments, options.timeout.map_or(TIMEOUT, Duration::from_secs))?
     };
     output.show(&json!(results), || {
@@ -74,6 +79,13 @@ pub fn preflight(
         }
         table
     })?;
+    match failover_time {
+        // The JSON is a map of nodes.
+        Some(Ok(time)) if output.json => eprintln!("{time}"),
+        Some(Ok(time)) => output.line(&format!("\n{time}"))?,
+        Some(Err(error)) => eprintln!("warning: the failover time is not known: {error:#}"),
+        None => {}
+    }
     let failed =
         results.iter().filter(|(_, checks)| checks.iter().any(|check| check.outcome == "missing"));
     let failed: Vec<&str> = failed.map(|(node, _)| node.as_str()).collect();

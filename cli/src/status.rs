@@ -83,6 +83,7 @@ fn document(seen: &Observation, verdict: &Verdict) -> Value {
     all["health"] = json!(verdict.health);
     all["reasons"] = json!(verdict.reasons);
     all["backups"] = json!(seen.cluster.backups);
+    all["failover_time"] = json!(seen.failover_time);
     all["progress"] = json!(seen.progress);
     all["volume_count"] = json!(seen.cluster.volume_count);
     all["unix_ms"] = json!(seen.unix_ms);
@@ -96,6 +97,7 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
         nodes(seen, verdict),
         crate::upgrade::summary(&seen.cluster, seen.leader_error.is_none()),
         health::describe_backups(seen).join("\n"),
+        failover_time(seen),
         volumes(seen),
         events(seen),
     ];
@@ -127,6 +129,13 @@ fn headline(seen: &Observation, verdict: &Verdict) -> String {
         text += &format!("\n{mark} {}\n   next: {}", reason.text, reason.next);
     }
     text + "\n" + &more(verdict.reasons.len(), "holdfast status --json")
+}
+
+/// The estimate is left out while it could be mistaken for the time of a failover that is pending.
+fn failover_time(seen: &Observation) -> String {
+    let nodes = &seen.cluster.nodes;
+    let is_calm = nodes.len() > 1 && nodes.iter().all(|node| state(seen, node) == "up");
+    seen.failover_time.as_ref().filter(|_| is_calm).map(ToString::to_string).unwrap_or_default()
 }
 
 fn time(unix_ms: u64) -> String {

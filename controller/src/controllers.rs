@@ -122,6 +122,7 @@ async fn start(settings: Settings) -> Result<Router> {
 
     let failover_settings = failover::Settings {
         node_name: here.clone(),
+        namespace: settings.namespace.clone(),
         kubeconfig: settings.kubeconfig,
         gone_after: Duration::from_secs(gone_after),
     };

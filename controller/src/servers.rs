@@ -126,7 +126,7 @@ async fn serve_webhooks(address: SocketAddr, settings: &Settings, client: &Clien
     let here = settings.node_name.clone().context("--placement needs --node-name")?;
     let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
     let (publisher, seen) = watch::channel(Published { kubernetes, view: None });
-    supervise("view", failover::follow(client.clone(), publisher));
+    supervise("view", failover::follow(client.clone(), here.clone(), publisher));
 
     let placement = Placement::new(seen.clone(), here);
     tokio::spawn(placement.clone().warn_about_new_pods());

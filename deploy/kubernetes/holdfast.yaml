@@ -826,7 +826,9 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
-- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+- {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
+# To avoid an API server that is on a down node.
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [list, watch, patch]}
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
@@ -886,6 +888,8 @@ rules:
 - {apiGroups: [rbac.authorization.k8s.io], resources: [clusterrolebindings], resourceNames: [holdfast-node], verbs: [list]}
 # For `status`.
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
+- {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
+- {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 # For `why`, `support`, `volume revert` and `backup create`. An observer lacks these, because the pods of tenants may contain passwords.
@@ -915,6 +919,8 @@ rules:
 - {apiGroups: [rbac.authorization.k8s.io], resources: [clusterrolebindings], resourceNames: [holdfast-node], verbs: [list]}
 # For `status`.
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
+- {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
+- {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 
@@ -940,6 +946,7 @@ rules:
 # The placement webhook watches the cluster, warns about pods that cannot fail over, and publishes its certificate.
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods, persistentvolumes], verbs: [list, watch]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, backuplistings, backuprestores], verbs: [list]}
@@ -2179,16 +2186,22 @@ spec:
     expression: request.namespace == "holdfast-system" && oldObject.metadata.?labels["holdfast.dev/guard"].hasValue()
   - name: hasClaim
     expression: oldObject.spec.?volumes.orValue([]).exists(volume, has(volume.persistentVolumeClaim) || has(volume.ephemeral))
-  # A failover also evicts the operator that has to recreate a pod, if that ran on a node that is down.
+  # A failover also evicts pods that it depends on from a node that is down: an operator, the cluster's DNS, and Holdfast's webhook.
+  - name: isOfDeployment
+    expression: oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == "ReplicaSet")
   - name: mayBeOperator
-    expression: >-
-      request.namespace != "kube-system" && oldObject.metadata.?labels["app.kubernetes.io/name"].orValue("holdfast") != "holdfast" &&
-      oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == "ReplicaSet")
+    expression: request.namespace != "kube-system" && oldObject.metadata.?labels["app.kubernetes.io/name"].orValue("holdfast") != "holdfast"
+  - name: isDns
+    expression: request.namespace == "kube-system" && oldObject.metadata.?labels["k8s-app"].orValue("") == "kube-dns"
+  - name: isWebhook
+    expression: request.namespace == "holdfast-system" && oldObject.metadata.?labels["app.kubernetes.io/component"].orValue("") == "web"
   validations:
   - message: holdfast-web may delete only guards
     expression: variables.isGuard || !request.userInfo.username.endsWith(":holdfast-web")
-  - message: the pod has no claim, and is neither a guard nor an operator
-    expression: variables.isGuard || variables.hasClaim || variables.mayBeOperator
+  - message: the pod has no claim, and is neither a guard nor an operator, the cluster's DNS or Holdfast's webhook
+    expression: >-
+      variables.isGuard || variables.hasClaim ||
+      (variables.isOfDeployment && (variables.mayBeOperator || variables.isDns || variables.isWebhook))
 ---
 # Source: holdfast/templates/91-pod-policies.yaml
 apiVersion: admissionregistration.k8s.io/v1

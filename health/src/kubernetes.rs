@@ -5,8 +5,8 @@ mod object;
 
 pub use fields::{
     CLASS_ANNOTATION, bound_claim, claim_ref, claims, class_name, container_statuses, csi_source,
-    has_terminated, is_fenced, is_ready, node_name, parameter, pod_condition, pod_phase,
-    reclaim_policy, requested_size, taints, volume_name,
+    has_terminated, is_control_plane, is_fenced, is_ready, node_name, parameter, pod_condition,
+    pod_phase, reclaim_policy, requested_size, taints, volume_name,
 };
 pub use object::{Kind, Object, decodable};
 

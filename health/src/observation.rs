@@ -1,6 +1,7 @@
 //! The state of a cluster as observed at one moment.
 
 use crate::contents::Contents;
+use crate::failover_time::FailoverTime;
 pub use client::api::in_sync;
 use client::api::{Event, GetClusterResponse, GetNodeResponse, Node, StalledJob, Task, Volume};
 use serde::{Deserialize, Serialize};
@@ -34,6 +35,8 @@ pub struct Observation {
     pub unbound: Vec<Volume>,
     /// Why pods of Holdfast do not start, as `(node, message)`. Also set only with Kubernetes.
     pub stuck_pods: Vec<(String, String)>,
+    /// How long a failover would take. Also set only with Kubernetes.
+    pub failover_time: Option<FailoverTime>,
 }
 
 impl Observation {

@@ -46,6 +46,8 @@ pub struct Postgres {
     node: u64,
     data: PathBuf,
     binaries: PathBuf,
+    /// The control group that limits the server's memory, if there is one.
+    group: Option<PathBuf>,
     process: Option<ProcessId>,
 }
 
@@ -60,6 +62,7 @@ impl Postgres {
             node,
             data: volume.join("pgdata"),
             binaries: binaries()?,
+            group: None,
             process: None,
         })
     }
@@ -125,6 +128,27 @@ impl Postgres {
         append("pg_hba.conf", &format!("host all all {}/24 trust\n", self.layout.hub_address()))
     }
 
+    /// From its next start on, limits the server's memory, including its share of the page cache.
+    ///
+    /// # Errors
+    /// If the kernel has no memory controller.
+    pub fn limit_memory(&mut self, bytes: u64) -> Result<()> {
+        let root = Path::new("/sys/fs/cgroup");
+        let is_v2 = root.join("cgroup.controllers").exists();
+        let (hierarchy, limit) = if is_v2 {
+            (root.to_owned(), "memory.max")
+        } else {
+            (root.join("memory"), "memory.limit_in_bytes")
+        };
+        // The lab removes its group.
+        let group = hierarchy.join(self.layout.group());
+        fs::create_dir_all(&group)
+            .and_then(|()| fs::write(group.join(limit), bytes.to_string()))
+            .with_context(|| format!("setting {limit} of {}", group.display()))?;
+        self.group = Some(group);
+        Ok(())
+    }
+
     /// Starts the server without waiting for it; see [`Postgres::wait_ready`].
     ///
     /// # Errors
@@ -134,6 +158,12 @@ impl Postgres {
         chown_to_postgres(&self.socket_dir())?;
         let mut arguments: Vec<OsString> =
             ["--ipc", "--pid", "--fork", "--kill-child=SIGKILL"].map(OsString::from).into();
+        if let Some(group) = &self.group {
+            arguments.extend(
+                ["sh", "-ec", r#"echo $$ >"$0/cgroup.procs"; exec "$@""#].map(OsString::from),
+            );
+            arguments.push(group.into());
+        }
         arguments.extend(as_postgres().into_iter().map(OsString::from));
         // The user postgres may not be allowed into the caller's directory, such as one below /root.
         arguments.extend(["env", "--chdir=/"].map(OsString::from));
@@ -281,7 +311,11 @@ fn as_postgres() -> [&'static str; 5] {
     ["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "--"]
 }
 
-pub(crate) fn chown_to_postgres(path: &Path) -> Result<()> {
+/// Gives a file to the user as which the server runs.
+///
+/// # Errors
+/// If PostgreSQL is not installed.
+pub fn chown_to_postgres(path: &Path) -> Result<()> {
     let user = User::from_name(USER)?.context("there is no user postgres: install postgresql")?;
     chown(path, Some(user.uid), Some(user.gid))
         .with_context(|| format!("changing the owner of {} to {USER}", path.display()))

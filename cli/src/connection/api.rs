@@ -133,6 +133,19 @@ impl<K: DeserializeOwned> Objects<'_, K> {
         decode(&self.kubectl.query(&get, QUERY_TIMEOUT).await?)
     }
 
+    /// Those of the objects called `names` that exist, for a user who may get them but not list their kind.
+    /// It takes two names, because kubectl prints a single object without a list around it.
+    pub async fn query_existing(self, [first, second]: &[&str; 2]) -> Result<Vec<K>> {
+        let mut get = self.arguments(&["get", "--ignore-not-found", "-o", "json"], first);
+        get.push(second);
+        let printed = self.kubectl.query(&get, QUERY_TIMEOUT).await?;
+        if printed.trim().is_empty() {
+            Ok(Vec::new())
+        } else {
+            Ok(decode::<List<K>>(&printed)?.items)
+        }
+    }
+
     /// Whether the object exists. Its content does not reach this process.
     pub fn exists(&self, name: &str) -> Result<bool> {
         Ok(!self.run(&["get", "--ignore-not-found", "-o", "name"], name)?.is_empty())

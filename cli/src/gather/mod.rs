@@ -2,6 +2,7 @@
 //! support archive.
 
 mod allow_list;
+pub mod control_plane;
 pub mod objects;
 
 use crate::archive::{self, KUBERNETES, STATE};
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
+use types::FailureTimeout;
 
 /// Events that `status` requests from each node.
 const RECENT_EVENTS: u32 = 16;
@@ -105,7 +107,22 @@ impl Source {
         if let Self::Kubectl(kubectl, ..) = &*self
             && matches!(depth, Depth::Summary | Depth::Everything)
         {
-            match stuck_pods(kubectl, &gathered.seen).await {
+            // Release 0.4.0 does not report its timeout, and neither does a cluster without a leader.
+            let detection = match gathered.seen.cluster.failure_timeout_seconds {
+                0 => FailureTimeout::DEFAULT.0,
+                seconds => seconds,
+            };
+            let (stuck, failover_time) = tokio::join!(
+                stuck_pods(kubectl, &gathered.seen),
+                control_plane::failover_time(kubectl, detection)
+            );
+            match failover_time {
+                Ok(time) => gathered.seen.failover_time = Some(time),
+                Err(error) => {
+                    gathered.missing.push(format!("the control plane's Leases: {error:#}"))
+                }
+            }
+            match stuck {
                 Ok(found) => gathered.seen.stuck_pods = found,
                 Err(error) => gathered.missing.push(format!("Holdfast's pods: {error:#}")),
             }

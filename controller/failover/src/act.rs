@@ -1,10 +1,11 @@
 //! The controller's main loop: observe, decide, act. It keeps running whatever fails.
 
 use super::HYSTERESIS;
-use super::decide::{Action, Memory, Move, decide};
+use super::decide::{Action, Memory, Move, Need, decide};
 use super::mirror::Mirror;
 use super::notices::Relay;
 use super::observe::Observed;
+use super::wakeups::Wakeups;
 use super::watches::Watches;
 use client::Client;
 use client::api::{FailoverStep, Notice, RecordFailoverRequest};
@@ -19,15 +20,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-/// Interval between rounds while the cluster is healthy.
+/// Interval between rounds while the cluster is healthy. An event of a failover ends each of these intervals.
 pub const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between rounds during a failover.
 const BUSY_INTERVAL: Duration = Duration::from_millis(200);
-/// A fence and its seal are expected within this time, during which rounds follow each other closely.
-const SEAL_TIME: Duration = Duration::from_millis(500);
-const SEAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between rounds while nodes have been down for some time.
 const STEADY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for reading the cluster. It is longer than the client needs to notice that a leader has
@@ -46,6 +44,8 @@ const HEALTHY_NODE_TIMEOUT: Duration = Duration::from_millis(300);
 pub struct Settings {
     /// Name of the node where this instance runs.
     pub node_name: String,
+    /// Holdfast's namespace, whose webhook pods are evicted from a node that is down.
+    pub namespace: Option<String>,
     /// `None` uses the pod's service account.
     pub kubeconfig: Option<PathBuf>,
     /// How long a node must be down and absent from Kubernetes before it is removed from the
@@ -56,14 +56,16 @@ pub struct Settings {
 /// One instance of the failover controller.
 pub struct Failover {
     here: String,
+    namespace: String,
     cluster: Client,
-    kubernetes: Kubernetes,
     mirror: Mirror,
     watches: Watches,
     memory: Memory,
     started: Instant,
     /// The last error that was logged, so that an outage is logged only once.
     outage: Option<String>,
+    /// Whether Kubernetes left a call of the last round unanswered.
+    was_unanswered: bool,
     /// Clients for polling the nodes' attachments, by control address.
     peers: BTreeMap<String, Client>,
     /// When all nodes were last polled.
@@ -75,8 +77,7 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// Creates a controller for the cluster that `cluster` connects to. No connection is opened
-    /// yet.
+    /// Creates a controller for the cluster that `cluster` connects to, and starts its watches.
     ///
     /// # Errors
     /// [`ConnectError`].
@@ -86,12 +87,13 @@ impl Failover {
         Ok(Self {
             here: settings.node_name.clone(),
             cluster: cluster.with_deadline(CLUSTER_TIMEOUT),
-            kubernetes,
+            namespace: settings.namespace.clone().unwrap_or_default(),
             mirror: Mirror::default(),
-            watches: Watches::default(),
+            watches: Watches::start(kubernetes, settings.node_name.clone()).with_pods(),
             memory: Memory::new(settings.gone_after),
             started: Instant::now(),
             outage: None,
+            was_unanswered: false,
             peers: BTreeMap::new(),
             last_full_poll: None,
             relay: Relay::default(),
@@ -107,26 +109,21 @@ impl Failover {
     /// Runs the controller. Never returns.
     pub async fn run(mut self) {
         tracing::info!(node = self.here, "failover controller started");
-        self.watches.restart(&self.kubernetes);
+        let mut wakeups = Wakeups::start(self.cluster.clone());
         tokio::spawn(super::health::report(self.seen.subscribe(), self.here.clone()));
         let mut looked_at = BTreeSet::new();
         loop {
-            let (pause, interest) = self.round(&looked_at).await;
+            let (pause, interest) = self.round(&looked_at, &mut wakeups).await;
             // If a node has just become of interest, the next round starts immediately.
             if interest.is_subset(&looked_at) {
-                sleep(pause).await;
-            } else {
-                // Existing connections and watches may lead to the node that just went down.
-                self.renew();
+                wakeups.wait(pause).await;
             }
             looked_at = interest;
         }
     }
 
-    fn renew(&mut self) {
-        self.kubernetes = self.kubernetes.renewed();
-        self.seen.send_modify(|seen| seen.kubernetes = self.kubernetes.clone());
-        self.watches.restart(&self.kubernetes);
+    fn kubernetes(&self) -> &Kubernetes {
+        self.watches.kubernetes()
     }
 
     fn log_outage(&mut self, outage: Option<String>) {
@@ -140,25 +137,41 @@ impl Failover {
         self.outage = outage;
     }
 
-    /// Runs one round. Returns the delay before the next round, and the nodes whose pods it must
-    /// list.
-    async fn round(&mut self, look_at: &BTreeSet<String>) -> (Duration, BTreeSet<String>) {
-        // Pods must be listed before the cluster is read: see `Observed`.
-        let (pods, mut outage) = self.pods(look_at).await;
+    /// Runs one round. Returns the delay before the next round, and the nodes whose pods it needs.
+    async fn round(
+        &mut self,
+        look_at: &BTreeSet<String>,
+        wakeups: &mut Wakeups,
+    ) -> (Duration, BTreeSet<String>) {
+        self.watches.choose_server();
+        self.seen.send_if_modified(|seen| {
+            let former =
+                core::mem::replace(&mut seen.kubernetes, self.watches.kubernetes().clone());
+            former.generation() != seen.kubernetes.generation()
+        });
+        // The pods must be older than the cluster's state: see `Observed`. A pod is not fenced while
+        // Kubernetes could not replace it.
+        let pods = self.watches.pods_on(look_at).filter(|_| !self.was_unanswered);
+        let mut outage = pods.is_none().then(|| "Kubernetes' pods are not known".to_owned());
+        let pods = pods.unwrap_or_default();
 
         let (Some(nodes), Some(claims)) = (self.watches.nodes.all(), self.watches.claims()) else {
             outage.get_or_insert_with(|| "Kubernetes' nodes and volumes are not known yet".into());
             self.log_outage(outage);
             return (BUSY_INTERVAL, look_at.clone());
         };
-        let cluster = match self.mirror.read(&self.cluster).await {
-            Ok(cluster) => cluster,
-            Err(error) => {
+        let cluster = match wakeups.unless_node_fails(self.mirror.read(&self.cluster)).await {
+            None => return (Duration::ZERO, look_at.clone()),
+            Some(Ok(cluster)) => cluster,
+            Some(Err(error)) => {
                 self.log_outage(Some(format!("cannot read the cluster: {}", chain(&error))));
                 return (BUSY_INTERVAL, look_at.clone());
             }
         };
-        let mut observed = Observed { here: self.here.clone(), nodes, claims, pods, ..cluster };
+        let here = self.here.clone();
+        let namespace = self.namespace.clone();
+        let mut observed = Observed { here, namespace, nodes, claims, pods, ..cluster };
+        self.watches.avoid_down_nodes(&observed);
         for (name, node) in self.poll_nodes(&observed, look_at).await {
             observed.attachments.insert(name.clone(), node.attachments);
             observed.dead.insert(name, node.dead_mounts);
@@ -167,10 +180,8 @@ impl Failover {
         let actions = decide(&observed, &mut self.memory, now);
         let interest = self.memory.of_interest(&observed);
         let view = Some((Instant::now(), Arc::new(View::from(observed))));
-        self.seen.send_replace(Published { kubernetes: self.kubernetes.clone(), view });
-        let pause = if self.memory.has_recent_failure(SEAL_TIME, now) {
-            SEAL_INTERVAL
-        } else if !actions.is_empty() || self.memory.has_recent_failure(HYSTERESIS, now) {
+        self.seen.send_replace(Published { kubernetes: self.kubernetes().clone(), view });
+        let pause = if !actions.is_empty() || self.memory.has_recent_failure(HYSTERESIS, now) {
             BUSY_INTERVAL
         } else if !interest.is_empty() {
             STEADY_INTERVAL
@@ -178,33 +189,10 @@ impl Failover {
             IDLE_INTERVAL
         };
         if let Some(error) = self.act(actions).await {
-            outage.get_or_insert(error);
+            outage = Some(error);
         }
         self.log_outage(outage);
         (pause, interest)
-    }
-
-    async fn pods(
-        &mut self,
-        nodes: &BTreeSet<String>,
-    ) -> (BTreeMap<String, Vec<k8s::PodView>>, Option<String>) {
-        let kubernetes = &self.kubernetes;
-        let asked = nodes.iter().map(async |node| (node.clone(), kubernetes.pods_on(node).await));
-        let mut pods = BTreeMap::new();
-        let mut failed = None;
-        for (node, answer) in join_all(asked).await {
-            match answer {
-                Ok(found) => {
-                    pods.insert(node, found);
-                }
-                Err(error) => failed = Some(error),
-            }
-        }
-        let outage = failed.as_ref().map(|error| chain(error));
-        if failed.is_some_and(|error| !error.answered()) {
-            self.renew();
-        }
-        (pods, outage)
     }
 
     /// Polls the nodes that are up for their attachments and dead mounts. Tainted nodes and those
@@ -266,17 +254,17 @@ impl Failover {
         if notice.volume_id.is_empty() {
             subjects.push(self.subject(&node));
         }
-        let kubernetes = self.kubernetes.clone();
+        if let Some(claim) = claim {
+            let pods = self.watches.pods_on(&BTreeSet::from([node])).unwrap_or_default();
+            let users = pods.into_values().flatten().filter(|pod| {
+                pod.id.namespace == claim.namespace && pod.claims.contains(&claim.name)
+            });
+            subjects.extend(users.map(|pod| EventTarget::Pod(pod.id)));
+            subjects.push(EventTarget::Claim(claim.namespace, claim.name, claim.uid));
+        }
+        let kubernetes = self.kubernetes().clone();
         let here = self.here.clone();
         tokio::spawn(async move {
-            if let Some(claim) = claim {
-                let pods = kubernetes.pods_on(&node).await.unwrap_or_default();
-                let users = pods.into_iter().filter(|pod| {
-                    pod.id.namespace == claim.namespace && pod.claims.contains(&claim.name)
-                });
-                subjects.extend(users.map(|pod| EventTarget::Pod(pod.id)));
-                subjects.push(EventTarget::Claim(claim.namespace, claim.name, claim.uid));
-            }
             // The notice's own timestamp makes every instance generate the same Event.
             let at = i64::try_from(notice.unix_ms)
                 .ok()
@@ -295,7 +283,7 @@ impl Failover {
 
     /// Executes the actions, and returns one of the errors if any failed. The next round decides
     /// again, which retries them.
-    async fn act(&self, actions: Vec<Action>) -> Option<String> {
+    async fn act(&mut self, actions: Vec<Action>) -> Option<String> {
         let mut taints = Vec::new();
         let mut moves = Vec::new();
         let mut untaints = Vec::new();
@@ -316,7 +304,7 @@ impl Failover {
                 Action::AbortMigration { node, volume, target } => {
                     aborts.push((node, volume, target))
                 }
-                Action::Evict { node, pod } => evictions.push((node, pod)),
+                Action::Evict { node, pod, need } => evictions.push((node, pod, need)),
                 Action::Delete(moved) => moves.push(moved),
                 Action::Untaint { node } => untaints.push(node),
                 Action::RemoveNode { node } => removals.push(node),
@@ -340,17 +328,20 @@ impl Failover {
                 }
             }
         }
+        // A webhook must leave its Service before the first replacement of a pod is created, so the
+        // evictions do not wait for the fences.
+        evictions.retain(|(node, ..)| !schedulable.contains(node));
+        let evicting =
+            join_all(evictions.iter().map(|(node, pod, need)| self.evict(node, pod, *need)));
         fences.retain(|(node, ..)| !schedulable.contains(node));
-        let mut fenced =
-            join_all(fences.iter().map(|(node, id, epoch)| self.fence(node, id, *epoch))).await;
+        let fencing = join_all(fences.iter().map(|(node, id, epoch)| self.fence(node, id, *epoch)));
+        let (evicted, mut fenced) = tokio::join!(evicting, fencing);
         clients.retain(|(node, ..)| !schedulable.contains(node));
         let calls = clients.iter().map(|(node, id, session)| self.fence_client(node, id, *session));
         fenced.extend(join_all(calls).await);
         aborts.retain(|(node, ..)| !schedulable.contains(node));
         let calls = aborts.iter().map(|(node, id, target)| self.abort_migration(node, id, *target));
         fenced.extend(join_all(calls).await);
-        evictions.retain(|(node, _)| !schedulable.contains(node));
-        let evicted = join_all(evictions.iter().map(|(node, pod)| self.evict(node, pod))).await;
         let moves = moves.into_iter().filter(|moved| !schedulable.contains(&moved.node));
         let moved = join_all(moves.map(async |moved| self.delete(&moved).await)).await;
         let untainted = join_all(untaints.iter().map(async |node| self.untaint(node).await)).await;
@@ -364,7 +355,7 @@ impl Failover {
             self.remove_node(node);
         }
         for reclaim in reclaims {
-            match self.kubernetes.reclaim(&reclaim).await {
+            match self.kubernetes().reclaim(&reclaim).await {
                 Ok(()) => tracing::info!(
                     volume = reclaim.volume,
                     policy = reclaim.policy,
@@ -374,6 +365,7 @@ impl Failover {
             }
         }
         self.emit(notes);
+        self.was_unanswered = failed.as_ref().is_some_and(|error| !error.answered());
         failed.map(|error| chain(&error)).or(fenced.into_iter().find_map(Result::err))
     }
 
@@ -403,15 +395,19 @@ impl Failover {
         Ok(())
     }
 
-    async fn evict(&self, node: &str, pod: &PodId) -> Result<Vec<EventSpec>, CallError> {
-        if self.kubernetes.delete(pod, false).await? == Deletion::Gone {
+    async fn evict(
+        &self,
+        node: &str,
+        pod: &PodId,
+        need: Need,
+    ) -> Result<Vec<EventSpec>, CallError> {
+        if self.kubernetes().delete(pod, false).await? == Deletion::Gone {
             return Ok(Vec::new());
         }
-        let text =
-            format!("node {node} is down, and this operator must recreate a pod that fails over");
+        let text = format!("node {node} is down, and {}", need.explanation());
         tracing::warn!(pod.namespace, pod.name, "evicted: {text}");
         let subject = EventTarget::Pod(pod.clone());
-        Ok(vec![EventSpec { subject, reason: "OperatorEvicted".into(), text, warning: true }])
+        Ok(vec![EventSpec { subject, reason: need.reason().into(), text, warning: true }])
     }
 
     /// Removes a node from the cluster in the background, because that may need a Raft membership
@@ -441,7 +437,7 @@ impl Failover {
 
     async fn taint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {
         let now = Timestamp::now();
-        if !self.kubernetes.taint(node, now).await? {
+        if !self.kubernetes().taint(node, now).await? {
             return Ok(Vec::new());
         }
         tracing::warn!(node, "tainted the node: it is down");
@@ -458,7 +454,7 @@ impl Failover {
     }
 
     async fn untaint(&self, node: &str) -> Result<Vec<EventSpec>, CallError> {
-        if !self.kubernetes.untaint(node).await? {
+        if !self.kubernetes().untaint(node).await? {
             return Ok(Vec::new());
         }
         tracing::info!(node, "the node has recovered; removed the taint");
@@ -472,7 +468,7 @@ impl Failover {
     }
 
     async fn delete(&self, moved: &Move) -> Result<Vec<EventSpec>, CallError> {
-        let deletion = self.kubernetes.delete(&moved.pod, !moved.holds).await?;
+        let deletion = self.kubernetes().delete(&moved.pod, !moved.holds).await?;
         if deletion == Deletion::Gone {
             return Ok(Vec::new());
         }
@@ -521,7 +517,7 @@ impl Failover {
         if notes.is_empty() {
             return;
         }
-        let kubernetes = self.kubernetes.clone();
+        let kubernetes = self.kubernetes().clone();
         let here = self.here.clone();
         tokio::spawn(async move {
             let now = Timestamp::now();

@@ -15,11 +15,15 @@ use std::sync::Arc;
 use types::ErrorCode;
 
 mod down_node;
+mod evict;
+mod need;
 mod pools;
 mod shares;
 mod taint;
 #[cfg(test)]
 mod tests;
+
+pub use need::Need;
 
 /// A condition that may clear by itself is reported in an Event only after this delay.
 const EVENT_DELAY: Duration = Duration::from_secs(10);
@@ -36,8 +40,8 @@ pub enum Action {
     FenceClient { node: String, volume: String, session: u64 },
     /// Abort a live migration to `node`, whose ID is `target`, so that it can never take the volume.
     AbortMigration { node: String, volume: String, target: u64 },
-    /// Gracefully delete an operator's pod on a down node, so that its Deployment replaces it.
-    Evict { node: String, pod: PodId },
+    /// Gracefully delete a pod without volumes on a down node, so that its Deployment replaces it.
+    Evict { node: String, pod: PodId, need: Need },
     /// Delete a pod, so that its controller recreates it.
     Delete(Move),
     /// Allow new pods on the node again.
@@ -123,6 +127,8 @@ struct Pending {
 #[derive(Debug, Default)]
 pub struct Memory {
     down_since: BTreeMap<String, Duration>,
+    /// The UIDs of the pods that each down node had when it was first looked at.
+    first_pods: BTreeMap<String, BTreeSet<String>>,
     attached_nodes: BTreeMap<String, (String, u64)>,
     fences: BTreeMap<String, Fence>,
     /// When the only node that is up last failed to reach Kubernetes as well.
@@ -145,7 +151,7 @@ impl Memory {
         Self { gone: Gone::after(gone_after), ..Self::default() }
     }
 
-    /// The nodes whose pods must be listed in the next round.
+    /// The nodes whose pods the next round needs.
     pub fn of_interest(&self, observed: &Observed) -> BTreeSet<String> {
         let down = observed.down_nodes().cloned();
         let stranding = self.fences.values().filter(|f| f.stranding).map(|f| f.node.clone());
@@ -171,12 +177,17 @@ impl Memory {
     fn learn(&mut self, observed: &Observed, now: Duration) {
         let down: BTreeSet<_> = observed.down_nodes().collect();
         self.down_since.retain(|name, _| down.contains(name));
+        self.first_pods.retain(|name, _| down.contains(name));
         let alone = observed.cluster.nodes.iter().filter(|node| is_up(node)).count() == 1;
         if alone && self.down_since.keys().any(|name| !observed.pods.contains_key(name)) {
             self.isolated_at = Some(now);
         }
         for name in observed.down_nodes() {
             self.down_since.entry(name.clone()).or_insert(now);
+            if let Some(pods) = observed.pods.get(name) {
+                let uids = || pods.iter().map(|pod| pod.id.uid.clone()).collect();
+                self.first_pods.entry(name.clone()).or_insert_with(uids);
+            }
         }
         if !Arc::ptr_eq(&self.claims, &observed.claims) {
             self.claims = Arc::clone(&observed.claims);

@@ -13,7 +13,7 @@
 //!  GetCluster at the leader  ┐                                  ┌ taint holdfast.dev/fenced
 //!  pods of the down nodes    ├─► observed + memory + now ─► …  ─┤ FenceVolume; DELETE pod, grace 0, UID
 //!  Kubernetes' nodes, PVs    │                                  │ emit Events
-//!  GetNode of nodes that are up                                 └ untaint, remove node
+//!  GetNode of nodes that are up                                 └ evict DNS and webhook; untaint, remove node
 //! ```
 //!
 //! There is no leader election. Every action is idempotent (a node has the taint at most once, a
@@ -29,13 +29,15 @@
 //! | group | resources | verbs |
 //! |---|---|---|
 //! | "" | nodes | get, list, watch, patch |
-//! | "" | pods | list, delete |
+//! | "" | pods | list, watch, delete |
 //! | "" | persistentvolumes | list, watch, patch |
 //! | "" | persistentvolumeclaims/status | patch |
+//! | discovery.k8s.io | endpointslices, only `default/kubernetes` | list |
 //! | events.k8s.io | events | create |
 #![forbid(unsafe_code)]
 
 mod act;
+mod api_servers;
 mod blocked;
 mod decide;
 mod follow;
@@ -44,6 +46,7 @@ mod mirror;
 mod notices;
 mod observe;
 mod removal;
+mod wakeups;
 mod watches;
 
 pub use act::{Failover, Settings};

@@ -10,13 +10,15 @@ const MAX_VOTERS: usize = 5;
 
 /// The input of a decision.
 ///
-/// The pods are listed **before** the cluster is read, so the state of a volume is always newer
+/// The pods are taken from their cache **before** the cluster is read, so the state of a volume is always newer
 /// than the state of its pod. A running pod whose volume has left its node therefore certainly has
 /// a dead mount.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
     /// Name of the node where this instance runs.
     pub here: String,
+    /// Holdfast's namespace, if it is known.
+    pub namespace: String,
     /// The cluster, read at the leader behind a read index. Its volumes are in `volumes`.
     pub cluster: GetClusterResponse,
     pub volumes: Volumes,
@@ -26,7 +28,7 @@ pub struct Observed {
     pub nodes: BTreeMap<String, NodeView>,
     /// Bound claims.
     pub claims: Arc<Claims>,
-    /// Pods by node. A node is missing if its pods were not needed or could not be listed.
+    /// Pods by node. A node is missing if its pods were not needed, or Kubernetes is unreachable.
     pub pods: BTreeMap<String, Vec<PodView>>,
     /// Attachments of the nodes that were polled and responded.
     pub attachments: BTreeMap<String, Vec<Attachment>>,

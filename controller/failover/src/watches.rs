@@ -1,26 +1,84 @@
-//! The watches of Kubernetes' nodes and PersistentVolumes.
+//! The watches of Kubernetes' nodes, PersistentVolumes and pods, on an API server that is up.
 
-use k8s::{Cache, ClaimView, Claims, Kubernetes, NodeView};
+use crate::api_servers::ApiServers;
+use crate::observe::Observed;
+use core::net::IpAddr;
+use k8s::{Cache, ClaimView, Claims, Kubernetes, NodeView, PodView};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
 /// The watches end when this is dropped.
-#[derive(Default)]
 pub struct Watches {
+    /// The name of this node.
+    here: String,
+    servers: ApiServers,
+    /// The addresses of the nodes that were down at the last observation.
+    down: BTreeSet<IpAddr>,
     pub nodes: Cache<NodeView>,
     claims: Cache<ClaimView>,
     /// The claims by namespace and name, as of `indexed_version` of their cache.
     index: Arc<Claims>,
     indexed_version: u64,
+    /// `None` if pods are not watched.
+    pods: Option<Cache<PodView>>,
     tasks: JoinSet<()>,
 }
 
 impl Watches {
+    /// Watches nodes and volumes. `here` is the name of this node.
+    pub fn start(kubernetes: Kubernetes, here: String) -> Self {
+        let mut watches = Self {
+            here,
+            servers: ApiServers::start(kubernetes),
+            down: BTreeSet::new(),
+            nodes: Cache::default(),
+            claims: Cache::default(),
+            index: Arc::default(),
+            indexed_version: 0,
+            pods: None,
+            tasks: JoinSet::new(),
+        };
+        watches.restart();
+        watches
+    }
+
+    /// Also watches the pods of all nodes.
+    pub fn with_pods(mut self) -> Self {
+        self.pods = Some(Cache::default());
+        self.restart();
+        self
+    }
+
+    /// The client of the API server that the watches use.
+    pub fn kubernetes(&self) -> &Kubernetes {
+        self.servers.client()
+    }
+
+    /// Leaves the API server if it is on a node that `observed` shows as down.
+    pub fn avoid_down_nodes(&mut self, observed: &Observed) {
+        let nodes = observed.down_nodes().filter_map(|name| observed.nodes.get(name));
+        self.down = nodes.flat_map(|node| &node.addresses).copied().collect();
+        self.choose_server();
+    }
+
+    /// Leaves the API server if it no longer answers, or if the one on this node does again.
+    pub fn choose_server(&mut self) {
+        let own = self.nodes.get(&self.here).unwrap_or_default().addresses;
+        if self.servers.choose(&own, &self.down) {
+            self.restart();
+        }
+    }
+
     /// Replaces the watches. The caches keep their content until the new lists are complete.
-    pub fn restart(&mut self, kubernetes: &Kubernetes) {
+    fn restart(&mut self) {
+        let kubernetes = self.servers.client();
         self.tasks = JoinSet::new();
         self.tasks.spawn(kubernetes.clone().watch_nodes(self.nodes.clone()));
         self.tasks.spawn(kubernetes.clone().watch_claims(self.claims.clone()));
+        if let Some(pods) = &self.pods {
+            self.tasks.spawn(kubernetes.clone().watch_scheduled_pods(pods.clone()));
+        }
     }
 
     /// The bound claims; `None` until Kubernetes has listed them.
@@ -34,5 +92,17 @@ impl Watches {
             self.indexed_version = version;
         }
         Some(Arc::clone(&self.index))
+    }
+
+    /// The pods of each of `nodes`. `None` until Kubernetes has listed them.
+    pub fn pods_on(&self, nodes: &BTreeSet<String>) -> Option<BTreeMap<String, Vec<PodView>>> {
+        let mut by_node = BTreeMap::from_iter(nodes.iter().map(|node| (node.clone(), Vec::new())));
+        if nodes.is_empty() {
+            return Some(by_node);
+        }
+        for pod in self.pods.as_ref()?.matching(|pod| nodes.contains(&pod.node))? {
+            by_node.entry(pod.node.clone()).or_default().push(pod);
+        }
+        Some(by_node)
     }
 }

@@ -10,6 +10,7 @@ use crate::views::{
     ClaimView, FENCED_TAINT, HealthLabels, NodeView, PodId, PodView, RECLAIM_ANNOTATION, Reclaim,
     VolumeView,
 };
+use core::net::SocketAddr;
 use futures::StreamExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::admissionregistration::v1::{
@@ -18,12 +19,14 @@ use k8s_openapi::api::admissionregistration::v1::{
 use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeClaim, Pod, Taint, VolumeHealthStatus,
 };
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
 use kube::ResourceExt as _;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 use kube::runtime::{WatchStreamExt, watcher};
+use std::collections::BTreeSet;
 
 #[cfg(test)]
 mod tests;
@@ -81,14 +84,28 @@ impl Kubernetes {
         pods.follow(events.boxed(), reduce).await;
     }
 
-    /// Lists the pods bound to a node, with a consistent read.
+    /// Keeps `pods` up to date with all pods that are bound to a node. Never returns.
+    pub async fn watch_scheduled_pods(self, pods: Cache<PodView>) {
+        let config = watcher::Config::default().fields("spec.nodeName!=");
+        let events = self.all::<Pod>().watch_used_fields(config).default_backoff();
+        pods.follow(events, |pod| Some(PodView::from(pod))).await;
+    }
+
+    /// The addresses behind the Service `kubernetes`. Only an API server that can reach etcd answers.
     ///
     /// # Errors
     /// [`CallError`].
-    pub async fn pods_on(&self, node: &str) -> Result<Vec<PodView>, CallError> {
-        let which = ListParams::default().fields(&format!("spec.nodeName={node}"));
-        let pods = self.all::<Pod>().list_used_fields(&which).await?;
-        Ok(pods.iter().map(PodView::from).collect())
+    pub async fn api_servers(&self) -> Result<BTreeSet<SocketAddr>, CallError> {
+        let which = ListParams::default().fields("metadata.name=kubernetes");
+        let mut servers = BTreeSet::new();
+        for slice in self.namespaced::<EndpointSlice>("default").list(&which).await? {
+            let port = slice.ports.iter().flatten().find_map(|port| u16::try_from(port.port?).ok());
+            let addresses =
+                slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
+            servers
+                .extend(addresses.filter_map(|ip| Some(SocketAddr::new(ip.parse().ok()?, port?))));
+        }
+        Ok(servers)
     }
 
     /// Lists the pods of a namespace from the API server's cache, which may be slightly stale.

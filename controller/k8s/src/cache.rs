@@ -62,6 +62,11 @@ impl<V: Clone> Cache<V> {
         Some(inside.map(|(_, view)| view.clone()).collect())
     }
 
+    /// The objects that are `wanted`; `None` until the first list is complete.
+    pub fn matching(&self, wanted: impl Fn(&V) -> bool) -> Option<Vec<V>> {
+        Some(self.content().known.as_ref()?.values().filter(|view| wanted(view)).cloned().collect())
+    }
+
     /// Forgets all objects, until the next list is complete.
     pub fn clear(&self) {
         self.content().known = None;

@@ -1,6 +1,7 @@
 //! The Kubernetes client of every program that runs in a pod.
 
 use crate::error::{CallError, ConnectError};
+use core::net::SocketAddr;
 use core::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
@@ -13,6 +14,8 @@ use tokio::time::timeout;
 /// The default timeouts are short, because a failover must not wait for an API server that is down.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The certificate of every API server has this name, but not always its own address.
+const SERVICE_NAME: &str = "kubernetes.default.svc";
 
 /// A client of one Kubernetes cluster. Clones share their connections.
 #[derive(Clone)]
@@ -78,6 +81,20 @@ impl Kubernetes {
         Ok(Self::from_config(config)?.with_timeout(self.call_timeout))
     }
 
+    /// A client with the same credentials, for the API server at `address`.
+    pub fn of_server(&self, address: SocketAddr) -> Result<Self, ConnectError> {
+        let mut config = self.config.as_deref().ok_or(ConnectError::NoConfiguration)?.clone();
+        config.cluster_url =
+            format!("https://{address}").parse().map_err(|_| ConnectError::Address(address))?;
+        config.tls_server_name = Some(SERVICE_NAME.to_owned());
+        Ok(Self::from_config(config)?.with_timeout(self.call_timeout))
+    }
+
+    /// Returns `next` as the generation that follows this one.
+    pub fn replaced_by(&self, next: &Self) -> Self {
+        Self { generation: self.generation + 1, ..next.clone() }
+    }
+
     /// Returns a client with new connections. Those of `self` may lead to an API server that is
     /// down.
     pub fn renewed(&self) -> Self {
@@ -87,7 +104,7 @@ impl Kubernetes {
         Self { client, generation: self.generation + 1, ..self.clone() }
     }
 
-    /// Increases with each [`Self::renewed`]. Watches of an earlier generation should be restarted.
+    /// Increases whenever the connections are replaced. Watches of an earlier generation should be restarted.
     pub const fn generation(&self) -> u64 {
         self.generation
     }

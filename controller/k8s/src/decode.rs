@@ -61,7 +61,8 @@ impl UsedFields for Pod {
 }
 
 impl UsedFields for Node {
-    const PATHS: &[&str] = &["metadata.labels", "spec.taints", "spec.unschedulable"];
+    const PATHS: &[&str] =
+        &["metadata.labels", "spec.taints", "spec.unschedulable", "status.addresses"];
 }
 
 impl UsedFields for PersistentVolume {
@@ -95,14 +96,31 @@ pub type Identity<K> = Decoded<K, Header>;
 #[derive(Clone, Debug)]
 pub struct Decoded<K, F = K> {
     identity: ObjectMeta,
-    pub(crate) fields: Result<F, String>,
+    pub(crate) fields: Result<F, Undecodable>,
     kind: PhantomData<K>,
+}
+
+/// What is known of an object whose fields cannot be decoded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Undecodable {
+    pub(crate) error: String,
+    /// The node of a pod, or else empty.
+    pub(crate) node: String,
+}
+
+impl Undecodable {
+    fn new(object: &RawValue, error: &serde_json::Error) -> Self {
+        let bound = select(object, &["spec.nodeName"]).unwrap_or_default();
+        let pod: Option<Pod> = serde_json::from_value(bound).ok();
+        let node = pod.and_then(|pod| pod.spec?.node_name).unwrap_or_default();
+        Self { error: error.to_string(), node }
+    }
 }
 
 impl<K> Decoded<K> {
     /// Logs a warning if the fields cannot be decoded.
     pub fn or_warn(&self) -> Option<&K> {
-        if let Err(error) = &self.fields {
+        if let Err(Undecodable { error, .. }) = &self.fields {
             warn_of_skipped(&self.identity, error);
         }
         self.fields.as_ref().ok()
@@ -110,7 +128,7 @@ impl<K> Decoded<K> {
 
     /// For a call about this object alone.
     pub(crate) fn required(self) -> serde_json::Result<K> {
-        self.fields.map_err(serde_json::Error::custom)
+        self.fields.map_err(|undecodable| serde_json::Error::custom(undecodable.error))
     }
 }
 
@@ -119,7 +137,8 @@ impl<'de, K, F: UsedFields> Deserialize<'de> for Decoded<K, F> {
         let raw = Box::<RawValue>::deserialize(deserializer)?;
         let identity = identity(&raw).map_err(D::Error::custom)?;
         let fields = select(&raw, &[&IDENTITY, F::PATHS].concat()).and_then(serde_json::from_value);
-        Ok(Self { identity, fields: fields.map_err(|error| error.to_string()), kind: PhantomData })
+        let fields = fields.map_err(|error| Undecodable::new(&raw, &error));
+        Ok(Self { identity, fields, kind: PhantomData })
     }
 }
 

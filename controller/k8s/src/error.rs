@@ -17,7 +17,9 @@ pub enum ConnectError {
     },
     #[error("cannot create a Kubernetes API client")]
     Client(#[source] Box<kube::Error>),
-    #[error("a client that was supplied by a test cannot act as another user")]
+    #[error("{0} is not accepted as the address of an API server")]
+    Address(core::net::SocketAddr),
+    #[error("a client that was supplied by a test has no configuration to derive another from")]
     NoConfiguration,
 }
 

@@ -32,5 +32,5 @@ pub use objects::{Kind, Objects};
 pub use state::{Published, View, Volumes, can_serve, is_down, is_up};
 pub use views::{
     Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,
-    Reclaim, TaintView, VolumeView,
+    Reclaim, SharedService, TaintView, VolumeView,
 };

@@ -1,7 +1,8 @@
 //! Reduced views of Kubernetes objects, with only the fields that the controllers use.
 
 use crate::affinity::AllowedNodes;
-use crate::decode::Decoded;
+use crate::decode::{Decoded, Undecodable};
+use core::net::IpAddr;
 use core::time::Duration;
 use csi_common::{CONTEXT_MIGRATABLE, FAILOVER_DELAY, PLUGIN_NAME, RequestError, failover_delay};
 use k8s_openapi::api::core::v1::{
@@ -34,6 +35,8 @@ pub struct NodeView {
     /// The taints that prevent scheduling.
     pub taints: Vec<TaintView>,
     pub labels: BTreeMap<String, String>,
+    /// Its internal and external addresses.
+    pub addresses: Vec<IpAddr>,
 }
 
 /// A taint that keeps new pods away.
@@ -56,7 +59,9 @@ impl From<&Node> for NodeView {
             value: taint.value.clone().unwrap_or_default(),
             effect: taint.effect.clone(),
         };
+        let addresses = node.status.iter().flat_map(|status| &status.addresses).flatten();
         Self {
+            addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
             uid: node.metadata.uid.clone().unwrap_or_default(),
             fenced: has(FENCED_TAINT),
             out_of_service: has(OUT_OF_SERVICE_TAINT),
@@ -98,6 +103,32 @@ impl PodId {
     }
 }
 
+/// A Service without which the failover of any pod is late or useless.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SharedService {
+    /// The cluster's DNS.
+    Dns,
+    /// Holdfast's admission webhooks.
+    Webhook,
+}
+
+impl SharedService {
+    /// The Service that selects `pod`, going by its labels.
+    fn of(pod: &Pod) -> Option<Self> {
+        let has =
+            |key: &str, value: &str| pod.labels().get(key).is_some_and(|found| found == value);
+        if pod.namespace().as_deref() == Some("kube-system") && has("k8s-app", "kube-dns") {
+            Some(Self::Dns)
+        } else if has("app.kubernetes.io/name", "holdfast")
+            && has("app.kubernetes.io/component", "web")
+        {
+            Some(Self::Webhook)
+        } else {
+            None
+        }
+    }
+}
+
 /// The parts of a pod that failover and placement use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodView {
@@ -124,12 +155,14 @@ pub struct PodView {
     /// If the pod's controller is a custom resource, the label `app.kubernetes.io/managed-by`. By
     /// convention it is the `application` of the operator's pods.
     pub operator: Option<String>,
+    /// The Service that the pod is a part of, if all failovers depend on it.
+    pub service: Option<SharedService>,
     /// The pod's deletion was requested.
     pub terminating: bool,
     /// The pod was force-deleted and only finalizers keep it, so deleting it again has no effect.
     pub force_deleted: bool,
     pub phase: Phase,
-    /// Why the pod cannot be decoded. Only its `id` is known then.
+    /// Why the pod cannot be decoded. Only its `id` and its `node` are known then.
     pub decode_error: Option<String>,
 }
 
@@ -137,9 +170,12 @@ impl From<&Decoded<Pod>> for PodView {
     fn from(pod: &Decoded<Pod>) -> Self {
         match &pod.fields {
             Ok(fields) => fields.into(),
-            Err(error) => {
-                Self { id: PodId::of(pod), decode_error: Some(error.clone()), ..Self::default() }
-            }
+            Err(Undecodable { error, node }) => Self {
+                id: PodId::of(pod),
+                node: node.clone(),
+                decode_error: Some(error.clone()),
+                ..Self::default()
+            },
         }
     }
 }
@@ -181,6 +217,7 @@ impl From<&Pod> for PodView {
             allowed: AllowedNodes::of_replacement(pod),
             application: pod.labels().get("app.kubernetes.io/name").cloned(),
             operator: pod.labels().get("app.kubernetes.io/managed-by").filter(|_| custom).cloned(),
+            service: SharedService::of(pod),
             terminating: meta.deletion_timestamp.is_some(),
             force_deleted: meta.deletion_timestamp.is_some()
                 && meta.deletion_grace_period_seconds == Some(0)
@@ -431,6 +468,14 @@ mod tests {
                 "ownerReferences": [{ "apiVersion": version, "controller": true }],
             });
             assert_eq!(pod(&metadata, &json!({})).operator.as_deref(), operator);
+        }
+    }
+
+    #[test]
+    fn only_a_pod_in_kube_system_is_the_clusters_dns() {
+        for (namespace, service) in [("kube-system", Some(SharedService::Dns)), ("shop", None)] {
+            let metadata = json!({ "namespace": namespace, "labels": { "k8s-app": "kube-dns" } });
+            assert_eq!(pod(&metadata, &json!({})).service, service);
         }
     }
 

@@ -461,6 +461,13 @@ impl Control for FakeControl {
         Err(Status::unimplemented("not part of the fake"))
     }
 
+    async fn set_failure_timeout(
+        &self,
+        _: Request<SetFailureTimeoutRequest>,
+    ) -> Answer<SetFailureTimeoutResponse> {
+        Err(Status::unimplemented("not part of the fake"))
+    }
+
     async fn add_node(&self, _: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {
         Err(Status::unimplemented("not part of the fake"))
     }

@@ -178,14 +178,17 @@ fn attach(file: &Path) -> Result<PathBuf> {
     hostio::devnode::ensure_loop_nodes();
     let file = file.to_string_lossy();
     let listed = losetup(&["--noheadings", "--output", "NAME", "--associated", &file])?;
-    if let Some(device) = listed.lines().next() {
-        // The file may have been extended.
-        losetup(&["--set-capacity", device.trim()])?;
-        return Ok(device.trim().into());
-    }
-    let attached =
-        losetup(&["--find", "--show", "--direct-io=on", "--sector-size", "4096", &file])?;
-    Ok(attached.trim().into())
+    let device = match listed.lines().next() {
+        Some(device) => {
+            // The file may have been extended.
+            losetup(&["--set-capacity", device.trim()])?;
+            device.to_owned()
+        }
+        None => losetup(&["--find", "--show", "--direct-io=on", "--sector-size", "4096", &file])?,
+    };
+    let device = PathBuf::from(device.trim());
+    hostio::queue::Queue::of(&device).enable_flushes()?;
+    Ok(device)
 }
 
 pub(crate) fn losetup(arguments: &[&str]) -> Result<String> {

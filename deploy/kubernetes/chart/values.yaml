@@ -120,7 +120,7 @@ upgrade:
 timeoutSeconds:
   # A silent replica is unreachable (2 to 9).
   link: 2
-  # A silent node is down, and its pods are moved.
+  # A silent node is down, and its pods are moved. `holdfast cluster failure-timeout` overrides this without a restart.
   node: 3
   # A volume continues without a replica whose disk has stalled (at least 4).
   disk: 6

@@ -129,3 +129,9 @@ pub fn bound_claim(volume: &PersistentVolume) -> Option<(&str, &str)> {
 pub fn parameter<'c>(class: &'c StorageClass, key: &str) -> Option<&'c str> {
     class.parameters.as_ref()?.get(key).map(String::as_str)
 }
+
+/// Whether the node runs a part of the control plane, going by the label that all distributions give it.
+#[must_use]
+pub fn is_control_plane(node: &Node) -> bool {
+    resources::meta::label(node, "node-role.kubernetes.io/control-plane").is_some()
+}

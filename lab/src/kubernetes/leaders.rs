@@ -34,8 +34,8 @@ pub(super) fn move_lease(cluster: &Cluster, component: &str, node: u64) -> Resul
 
 fn holds_lease(cluster: &Cluster, component: &str, node: u64) -> bool {
     let field = "--output=jsonpath={.spec.holderIdentity}";
-    let holder = cluster.kubectl(&["get", "lease", component, "-n", "kube-system", field]);
-    holder.is_ok_and(|holder| holder.starts_with(&format!("{}_", Layout::node_name(node))))
+    let owner = cluster.kubectl(&["get", "lease", component, "-n", "kube-system", field]);
+    owner.is_ok_and(|owner| owner.starts_with(&format!("{}_", Layout::node_name(node))))
 }
 
 /// Makes the etcd member on `node` the leader.

@@ -59,8 +59,9 @@ fn etcd_flags(cluster: &Cluster, node: u64) -> String {
     )
 }
 
-/// Starts CoreDNS, and waits until it is ready.
-pub(super) fn install_dns(cluster: &Cluster) -> Result<()> {
+/// Labels the nodes as kubeadm does, starts CoreDNS, and waits until it is ready.
+pub(super) fn finish(cluster: &Cluster) -> Result<()> {
+    cluster.kubectl(&["label", "nodes", "--all", "node-role.kubernetes.io/control-plane="])?;
     cluster.apply(include_str!("coredns.yaml"))?;
     cluster.wait_for(&[
         "rollout",

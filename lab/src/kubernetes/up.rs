@@ -117,7 +117,7 @@ impl Cluster {
         if cluster.stacked.is_some() {
             cluster.wait_for(&["get", "serviceaccount", "default"])?;
             objects::prepare(&cluster)?;
-            stacked::install_dns(&cluster)?;
+            stacked::finish(&cluster)?;
         }
         if bare {
             objects::prepare(&cluster)?;

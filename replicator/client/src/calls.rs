@@ -15,9 +15,9 @@ use crate::api::{
     ModifyVolumeRequest, MoveReplicaRequest, Notice, Passphrases, ProposeRequest, ProposeResponse,
     RebuildOfflineRequest, RecordActionRequest, RecordBindingRequest, RecordFailoverRequest,
     RemoveNodeRequest, ReplaceDiskRequest, ReplaceDiskResponse, ReportDeadMountsRequest,
-    ResizeDeviceRequest, RevertVolumeRequest, Snapshot, Statistics, SyncRequest, SyncResult,
-    TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest, YieldVolumeResponse,
-    get_snapshot_request, get_volume_request::By,
+    ResizeDeviceRequest, RevertVolumeRequest, SetFailureTimeoutRequest, Snapshot, Statistics,
+    SyncRequest, SyncResult, TakeSnapshotRequest, Volume, WatchEventsRequest, YieldVolumeRequest,
+    YieldVolumeResponse, get_snapshot_request, get_volume_request::By,
 };
 use crate::api::{
     AwaitBarrierRequest, ClaimIdentityRequest, ForwardReadRequest, GetInventoryRequest,
@@ -260,6 +260,23 @@ impl Client {
     ) -> Result<GetClusterResponse, Error> {
         let request = GetClusterRequest { view: ClusterView::Changes.into(), since: Some(since) };
         call!(self, "GetCluster", Leader, Duration::ZERO, control.get_cluster, request)
+    }
+
+    /// Sets how long a node may be silent before it is down. With `None`, the nodes' own setting applies.
+    pub async fn set_failure_timeout(
+        &self,
+        timeout: Option<types::FailureTimeout>,
+    ) -> Result<(), Error> {
+        let request = SetFailureTimeoutRequest { seconds: timeout.map_or(0, |timeout| timeout.0) };
+        call!(
+            self,
+            "SetFailureTimeout",
+            Leader,
+            Duration::ZERO,
+            control.set_failure_timeout,
+            request
+        )
+        .map(drop)
     }
 
     /// Raises the cluster version. With `dry_run`, only checks that this is possible.

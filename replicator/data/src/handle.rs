@@ -269,6 +269,16 @@ impl DataHandle {
         self.home(volume).send(Command::SetLimits { volume, limits });
     }
 
+    /// See [`engine::Input::LeaseLength`].
+    pub fn set_lease_length(&self, volume: VolumeId, length: core::time::Duration) {
+        let input = engine::Input::LeaseLength(length);
+        self.home(volume).send(Command::Notify {
+            volume,
+            input,
+            answer: tokio::sync::oneshot::channel().0,
+        });
+    }
+
     /// Notifies the engine and the front-ends that the volume now has `size` bytes (R25).
     ///
     /// # Errors

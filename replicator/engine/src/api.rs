@@ -134,6 +134,9 @@ pub enum Input {
     Resize(u64),
     /// Sets the volume's I/O timeout, also for requests that are waiting. `None` restores the node's.
     IoTimeout(Option<Duration>),
+    /// Sets the length of the read leases to ask for: whole milliseconds, at most and at first
+    /// [`types::LEASE`]. A fence waits that long for this engine (R8).
+    LeaseLength(Duration),
     /// Whether a write may be acknowledged once the local replica has it (R28). At first it may not.
     WriteBack(bool),
     /// The volume's share of its node's rebuild budget has changed (R21).

@@ -98,7 +98,7 @@ use types::{Instant, IoError, REGION};
 ///         Output::Send { link, seq, request: Request::Seal, .. } => {
 ///             Input::Reply { link, seq, reply: Reply::Sealed(sealed) }
 ///         }
-///         Output::Send { link, seq, request: Request::Ping | Request::MarkIsr(_), .. } => {
+///         Output::Send { link, seq, request: Request::Ping { .. } | Request::MarkIsr(_), .. } => {
 ///             Input::Reply { link, seq, reply: Reply::Done }
 ///         }
 ///         Output::Activate { isr } => Input::Activated(IsrView {
@@ -161,6 +161,7 @@ impl Engine {
             Input::Members(specs) => replica_set::update(cx, specs),
             Input::Resize(size) => cx.core.expand(size),
             Input::IoTimeout(timeout) => cx.core.set_io_timeout(timeout),
+            Input::LeaseLength(length) => cx.core.set_lease_length(length),
             Input::WriteBack(allowed) => cx.core.set_write_back(allowed),
             Input::ResyncWindow(window) => {
                 cx.resyncs.set_window(window);

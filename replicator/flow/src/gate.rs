@@ -12,7 +12,8 @@ use wire::Request;
 
 /// The longest request in the small lane, in bytes.
 const SMALL: u64 = 64 << 10;
-/// A link with this many unanswered small requests is after throughput rather than latency.
+/// A link with this many unanswered small requests is after throughput rather than latency. For a read only
+/// other reads count, because the writes may be the kernel's writeback, which its reader does not wait for.
 const SMALL_DEPTH: u32 = 8;
 /// A link whose small writes since its last flush exceed this cost is after throughput, too.
 const SMALL_UNFLUSHED: u64 = 1 << 20;
@@ -96,6 +97,8 @@ struct Link {
     in_flight: [u64; 2],
     /// Unanswered foreground requests of at most [`SMALL`] bytes, in any lane.
     small: u32,
+    /// The reads among them.
+    small_reads: u32,
     /// The cost of the small writes since the last flush.
     unflushed: u64,
     /// The latency of the slowest write in the small lane since the last flush.
@@ -108,7 +111,7 @@ impl Link {
     fn label(&mut self, request: &Request, background: bool) -> Label {
         let free = |class, kind| Label { class, kind, cost: 0, small: false, excess: false };
         let (kind, len) = match request {
-            Request::Ping => return free(Class::Urgent, Kind::Other),
+            Request::Ping { .. } => return free(Class::Urgent, Kind::Other),
             Request::Flush => {
                 self.unflushed = 0;
                 return free(Class::Immediate, Kind::Flush);
@@ -147,11 +150,13 @@ impl Link {
         let cost = len.max(MIN_COST);
         let small = len <= SMALL && !background;
         self.small += u32::from(small);
+        self.small_reads += u32::from(small && kind == Kind::Read);
+        let depth = if kind == Kind::Read { self.small_reads } else { self.small };
         if small && kind == Kind::Write {
             self.unflushed += cost;
         }
         let streaming = kind == Kind::Write && self.unflushed > SMALL_UNFLUSHED;
-        let lane = if small && self.small <= SMALL_DEPTH && !streaming {
+        let lane = if small && depth <= SMALL_DEPTH && !streaming {
             Lane::Small
         } else if background {
             Lane::Background
@@ -261,6 +266,7 @@ impl Gate {
         let Label { class, cost, .. } = label;
         let took = now.since(passed);
         link.small -= u32::from(label.small);
+        link.small_reads -= u32::from(label.small && label.kind == Kind::Read);
         link.in_flight[limit_of(class)] -= cost;
         self.in_flight[limit_of(class)] -= cost;
         self.background -= label.background_cost();

@@ -24,6 +24,7 @@ pub mod net;
 mod netlink;
 pub mod pool;
 pub mod process;
+pub mod queue;
 pub mod reserve;
 mod ring;
 pub mod shared_page;

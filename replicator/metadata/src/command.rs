@@ -516,6 +516,9 @@ pub enum Command {
     /// Clears [`Volume::needs_scrub`]. The members of this ISR have been scrubbed completely, and what they
     /// have lost is recorded.
     Scrubbed { volume: VolumeId, epoch: Epoch, isr_version: IsrVersion },
+
+    /// Sets [`crate::State::failure_timeout`].
+    SetFailureTimeout { timeout: Option<types::FailureTimeout> },
 }
 
 impl Command {
@@ -543,7 +546,8 @@ impl Command {
             }
             Self::GrowIsr { met_damage: true, .. }
             | Self::ReportLoss { .. }
-            | Self::Scrubbed { .. } => ClusterVersion::LAST_COPY,
+            | Self::Scrubbed { .. }
+            | Self::SetFailureTimeout { .. } => ClusterVersion::LAST_COPY,
             _ => ClusterVersion::FIRST,
         }
     }

@@ -43,7 +43,7 @@ pub use codec::{CodecError, decode, encode};
 pub use command::{Adoption, Command, FoundReplica, NewReplica};
 pub use constraints::{Constraints, Segment};
 pub use driver::{
-    Change, ChangeError, Driver, DriverConfig, DriverError, Input, MAX_VOTERS, Output,
+    Change, ChangeError, Driver, DriverConfig, DriverError, Input, MAX_VOTERS, Output, Predecessor,
     ProposeError, RaftStatus, Role, sender_of,
 };
 pub use event::{Event, EventKind};

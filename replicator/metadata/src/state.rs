@@ -546,12 +546,22 @@ pub struct State {
     pub keys: Table<VolumeId, WrappedKey>,
     #[serde(default, skip_serializing_if = "Timeline::is_empty")]
     pub timeline: Timeline,
+    /// If set, it takes the place of each node's own `node_timeout_seconds`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure_timeout: Option<types::FailureTimeout>,
     /// See [`State::changes_since`]. It stays the last field, because it has no field number.
     #[serde(skip)]
     pub history: History,
 }
 
 impl State {
+    /// The failure timeout that sets the pace of heartbeats, elections and leases. A node's own timeout
+    /// is never below the default, and so does not.
+    #[must_use]
+    pub fn pace(&self) -> types::FailureTimeout {
+        self.failure_timeout.unwrap_or(types::FailureTimeout::DEFAULT)
+    }
+
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
         codec::decode(bytes)
     }

@@ -167,6 +167,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::RemoveNode { .. }
         | Command::AbandonReplicas { .. }
         | Command::SetPoolMode { .. }
+        | Command::SetFailureTimeout { .. }
         | Command::CreateVolume { .. }
         | Command::ModifyVolume { .. }
         | Command::LimitVolume { .. }

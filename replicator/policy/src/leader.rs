@@ -307,7 +307,7 @@ impl HeartbeatTable {
         self.monitor.silence_since_heartbeat(node, now)
     }
 
-    /// Whether `node` has been silent for [`types::Timeouts::node`].
+    /// Whether `node` has been silent for the failure timeout.
     #[must_use]
     pub fn is_silent(&self, node: NodeId, now: Instant) -> bool {
         self.monitor.is_silent(node, now)
@@ -329,6 +329,7 @@ impl HeartbeatTable {
     }
 
     fn silent(&mut self, state: &State, now: Instant) -> Vec<NodeId> {
+        self.monitor.set_timeout(state.failure_timeout);
         let up = state.nodes.values().filter(|node| node.status == NodeStatus::Up);
         self.monitor.silent(up.map(|node| node.node), now)
     }

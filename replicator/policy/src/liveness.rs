@@ -3,8 +3,11 @@
 //! It only determines when a failover starts (R6, R7). Safety never depends on it (R8).
 
 use core::time::Duration;
+use metadata::Predecessor;
 use std::collections::BTreeMap;
-use types::{Instant, NodeId, Timeouts};
+use types::{FailureTimeout, Instant, NodeId, Timeouts};
+
+// These periods suit the default failure timeout, and shrink with a shorter one.
 
 /// Interval of heartbeats from every node to the leader.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
@@ -13,6 +16,9 @@ const QUORUM_OUTAGE: Duration = Duration::from_millis(2500);
 /// If the leader itself did not run for this long (stopped, suspended or starved), it cannot know
 /// whether the other nodes were silent. It then restarts all timers, as a new leader does.
 pub const STALL_THRESHOLD: Duration = Duration::from_secs(1);
+/// The least time that a former leader gets to find its successor, however long the election took. It may
+/// only have been waiting for the disk of its log.
+const SUCCESSION_GRACE: Duration = HEARTBEAT_INTERVAL.saturating_mul(2);
 
 /// Remembers when a node last found the cluster without a quorum.
 #[derive(Debug, Default)]
@@ -24,12 +30,14 @@ pub struct QuorumHistory {
 
 impl QuorumHistory {
     /// Records whether this node knows a leader. Call it whenever that changes.
-    pub fn observe(&mut self, has_leader: bool, now: Instant) {
+    pub fn observe(&mut self, has_leader: bool, pace: FailureTimeout, now: Instant) {
         if !has_leader {
             if self.had_leader && self.leaderless_since.is_none() {
                 self.leaderless_since = Some(now);
             }
-        } else if self.leaderless_since.take().is_some_and(|at| now.since(at) >= QUORUM_OUTAGE) {
+        } else if let Some(since) = self.leaderless_since.take()
+            && now.since(since) >= pace.scale(QUORUM_OUTAGE)
+        {
             self.outage_ended = Some(now);
         }
         self.had_leader = has_leader;
@@ -38,9 +46,18 @@ impl QuorumHistory {
     /// The failure detector for a term that begins `now`. After an outage, the first two nodes
     /// that find each other must not fence the third, whose port comes up a little later.
     #[must_use]
-    pub fn monitor(&self, timeouts: &Timeouts, now: Instant) -> Monitor {
-        let expected = self.outage_ended.map_or(now, |at| at.after(timeouts.reconnect));
-        Monitor { timeout: timeouts.node, expected, ..Monitor::new(now) }
+    pub fn monitor(
+        &self,
+        timeouts: &Timeouts,
+        predecessor: Option<Predecessor>,
+        now: Instant,
+    ) -> Monitor {
+        let reconnected = self.outage_ended.map(|at| at.after(timeouts.reconnect));
+        let monitor = Monitor { own_timeout: timeouts.node, ..Monitor::new(now) };
+        match reconnected.filter(|at| *at >= now) {
+            Some(expected) => Monitor { expected, ..monitor },
+            None => Monitor { predecessor, ..monitor },
+        }
     }
 }
 
@@ -51,12 +68,16 @@ pub struct Monitor {
     /// Nodes that have announced a restart, and when their grace period ends. No node is in both
     /// maps.
     grace_until: BTreeMap<NodeId, Instant>,
-    /// When all timers were last restarted. No node counts as silent before this.
+    /// When all timers were last restarted. No node counts as silent before this, but the `predecessor`.
     since: Instant,
     looked: Instant,
     /// When the silence of a node that has not contacted this leader begins to count.
     expected: Instant,
-    timeout: Duration,
+    /// The former leader, which was silent before `since` already. A stall of this leader clears it.
+    predecessor: Option<Predecessor>,
+    /// This node's own setting, and the cluster's, which overrides it.
+    own_timeout: Duration,
+    cluster_timeout: Option<FailureTimeout>,
 }
 
 impl Monitor {
@@ -69,8 +90,23 @@ impl Monitor {
             since: now,
             looked: now,
             expected: now,
-            timeout: Timeouts::DEFAULT.node,
+            predecessor: None,
+            own_timeout: Timeouts::DEFAULT.node,
+            cluster_timeout: None,
         }
+    }
+
+    /// Follows [`metadata::State::failure_timeout`].
+    pub fn set_timeout(&mut self, timeout: Option<FailureTimeout>) {
+        self.cluster_timeout = timeout;
+    }
+
+    fn timeout(&self) -> Duration {
+        self.cluster_timeout.map_or(self.own_timeout, FailureTimeout::duration)
+    }
+
+    fn scale(&self, period: Duration) -> Duration {
+        self.cluster_timeout.map_or(period, |timeout| timeout.scale(period))
     }
 
     /// Records a heartbeat from `node`.
@@ -106,7 +142,17 @@ impl Monitor {
     /// How long `node` has been silent.
     #[must_use]
     pub fn silence(&self, node: NodeId, now: Instant) -> Duration {
-        now.since(self.silent_from(node).unwrap_or(self.expected).max(self.since))
+        match self.silent_from(node) {
+            Some(from) => now.since(from.max(self.since)),
+            None => now.since(self.expected.max(self.since)) + self.silence_before_term(node),
+        }
+    }
+
+    fn silence_before_term(&self, node: NodeId) -> Duration {
+        let Some(former) = self.predecessor.filter(|former| former.node == node) else {
+            return Duration::ZERO;
+        };
+        former.silence.min(self.timeout().saturating_sub(self.scale(SUCCESSION_GRACE)))
     }
 
     /// Like [`Self::silence`], but `None` for a node that has never contacted this leader.
@@ -115,16 +161,17 @@ impl Monitor {
         self.silent_from(node).map(|from| now.since(from))
     }
 
-    /// Whether `node` has been silent for [`Timeouts::node`].
+    /// Whether `node` has been silent for the failure timeout.
     #[must_use]
     pub fn is_silent(&self, node: NodeId, now: Instant) -> bool {
-        self.silence(node, now) >= self.timeout
+        self.silence(node, now) >= self.timeout()
     }
 
     /// Those of `nodes` that are [silent](Self::is_silent). Call it several times a second.
     pub fn silent(&mut self, nodes: impl IntoIterator<Item = NodeId>, now: Instant) -> Vec<NodeId> {
-        if now.since(self.looked) > STALL_THRESHOLD {
+        if now.since(self.looked) > self.scale(STALL_THRESHOLD) {
             self.since = now;
+            self.predecessor = None;
         }
         self.looked = now;
         nodes.into_iter().filter(|node| self.is_silent(*node, now)).collect()
@@ -238,9 +285,9 @@ mod tests {
             for (has_leader, ms) in
                 [(had_leader, 0), (false, leaderless), (false, 19_500), (true, 20_000)]
             {
-                history.observe(has_leader, at(ms));
+                history.observe(has_leader, FailureTimeout::DEFAULT, at(ms));
             }
-            let mut monitor = history.monitor(&timeouts, at(20_000));
+            let mut monitor = history.monitor(&timeouts, None, at(20_000));
             assert_eq!(
                 [down - 1, down].map(|ms| monitor.is_silent(NodeId(2), at(ms))),
                 [false, true],
@@ -249,6 +296,49 @@ mod tests {
             monitor.heard(NodeId(2), at(21_000));
             assert!(monitor.is_silent(NodeId(2), at(26_000)), "{name}");
         }
+    }
+
+    /// When `node` is down, in milliseconds, for a leader that was elected at 10 s.
+    fn down_after_election(monitor: &mut Monitor, node: NodeId) -> Option<u64> {
+        (10_000..30_000).step_by(100).find(|now| !monitor.silent([node], at(*now)).is_empty())
+    }
+
+    fn former_leader(silent_ms: u64) -> Option<Predecessor> {
+        Some(Predecessor { node: NodeId(1), silence: Duration::from_millis(silent_ms) })
+    }
+
+    #[test]
+    fn former_leaders_silence_counts_from_its_last_message() {
+        let fast = Some(FailureTimeout::FAST);
+        for (name, timeout, silent_ms, node, down) in [
+            ("the former leader", None, 1_400, 1, 11_600),
+            ("another node", None, 1_400, 2, 13_000),
+            ("a slow election", None, 3_500, 1, 10_600),
+            ("the former leader, fast", fast, 400, 1, 10_600),
+            ("another node, fast", fast, 400, 2, 11_000),
+            ("a slow election, fast", fast, 1_100, 1, 10_200),
+            ("a long timeout", Some(FailureTimeout(8)), 1_400, 1, 16_600),
+        ] {
+            let history = QuorumHistory::default();
+            let mut monitor =
+                history.monitor(&Timeouts::DEFAULT, former_leader(silent_ms), at(10_000));
+            monitor.set_timeout(timeout);
+            assert_eq!(down_after_election(&mut monitor, NodeId(node)), Some(down), "{name}");
+        }
+    }
+
+    #[test]
+    fn former_leader_gets_its_full_time_after_an_outage_or_a_heartbeat() {
+        let mut history = QuorumHistory::default();
+        let mut monitor = history.monitor(&Timeouts::DEFAULT, former_leader(2_000), at(10_000));
+        monitor.heard(NodeId(1), at(10_000));
+        assert_eq!(down_after_election(&mut monitor, NodeId(1)), Some(13_000));
+
+        for (has_leader, ms) in [(true, 0), (false, 1_000), (true, 10_000)] {
+            history.observe(has_leader, FailureTimeout::DEFAULT, at(ms));
+        }
+        let mut monitor = history.monitor(&Timeouts::DEFAULT, former_leader(10_000), at(10_000));
+        assert_eq!(down_after_election(&mut monitor, NodeId(1)), Some(23_000));
     }
 
     #[test]

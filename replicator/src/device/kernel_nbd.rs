@@ -281,6 +281,11 @@ impl KernelNbd {
         self.device.path()
     }
 
+    /// Whether this daemon has connected the device.
+    pub(super) const fn is_served(&self) -> bool {
+        self.unserved.is_none()
+    }
+
     pub(super) fn is_suspended(&self) -> bool {
         self.suspended.load(Relaxed)
     }

@@ -3,6 +3,7 @@
 use data::WriteBackLog;
 use encryption::DataKey;
 use hostio::nbd::NbdDevice;
+use hostio::queue::Originals;
 use hostio::ublk::UblkDevice;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -31,6 +32,9 @@ pub(super) struct Note {
     /// The volume's I/O limits are suspended.
     #[serde(default)]
     pub(super) limits_lifted: bool,
+    /// The settings of the device's queue that are restored when it is removed.
+    #[serde(default, skip_serializing_if = "Originals::is_empty")]
+    pub(super) queue: Originals,
 }
 
 impl Note {

@@ -20,6 +20,7 @@ use encryption::DataKey;
 use frontend::select::Kind;
 use hostio::HostError;
 use hostio::loopdev::LoopDevice;
+use hostio::queue::{Originals, Queue};
 use hostio::users::User;
 use std::collections::BTreeSet;
 use std::os::fd::OwnedFd;
@@ -50,6 +51,8 @@ pub(super) struct ServedDevice {
     pub(super) write_back_log: Option<WriteBackLog>,
     /// The volume's I/O limits are suspended.
     pub(super) limits_lifted: Arc<AtomicBool>,
+    /// What the queue of the kernel device was set to before.
+    pub(super) queue: Originals,
 }
 
 impl ServedDevice {
@@ -65,6 +68,7 @@ impl ServedDevice {
             grace_seconds,
             ublk,
             limits_lifted,
+            queue: self.queue.clone(),
         }
     }
 
@@ -93,6 +97,16 @@ impl ServedDevice {
         if let Err(status) = noted {
             tracing::warn!(%volume, error = status.message(), "cannot update the device's note");
         }
+    }
+
+    /// Hands the kernel device back as it was found. Its name must not have been reused.
+    async fn restore_queue(&self, device: PathBuf) {
+        let originals = self.queue.clone();
+        let restore = move || {
+            Queue::of(&device).restore(&originals);
+            Ok(())
+        };
+        log(self.volume, kernel("restore the settings of the device's queue", restore).await);
     }
 
     async fn forget(&self) {
@@ -264,6 +278,10 @@ impl Device for ServedDevice {
         // This comes first, so that a half-removed device is never resumed.
         self.disown().await;
         if let Some(nbd) = &self.nbd {
+            // A change of the queue waits for its requests, so this daemon must be answering them.
+            if nbd.is_served() && !dead {
+                self.restore_queue(nbd.path().to_owned()).await;
+            }
             nbd.remove(volume).await;
         }
         if let Some(ublk) = &self.ublk {
@@ -279,6 +297,9 @@ impl Device for ServedDevice {
             let abort = |mount: PathBuf| kernel("abort FUSE", move || hostio::fuse::abort(&mount));
             if dead {
                 log(volume, abort(self.mount.clone()).await);
+            }
+            for device in hostio::loopdev::find_by_backing(&self.backing).unwrap_or_default() {
+                self.restore_queue(device).await;
             }
             let backing = self.backing.clone();
             let detach = move || hostio::loopdev::detach_all(&backing);

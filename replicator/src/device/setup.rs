@@ -12,6 +12,7 @@ use data::WriteBackLog;
 use encryption::DataKey;
 use frontend::select::Kind;
 use hostio::loopdev::LoopDevice;
+use hostio::queue::{Originals, Queue};
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -80,6 +81,7 @@ impl ServedDevice {
             key: None,
             write_back_log: None,
             limits_lifted: Arc::default(),
+            queue: Originals::new(),
         }
     }
 
@@ -141,7 +143,20 @@ impl ServedDevice {
                 self.ublk.insert(ublk).start(&self.host, volume).await?;
             }
         }
+        self.configure_queue().await?;
         self.preserve().await;
+        Ok(())
+    }
+
+    /// Replaces the settings that the kernel device has by default, or from an earlier user. A device
+    /// that is in use must be left alone: the change would wait, uninterruptibly, for I/O that is paused.
+    async fn configure_queue(&mut self) -> Result<(), Status> {
+        let Some(queue) = self.path().map(Queue::of) else { return Ok(()) };
+        let configure = move || {
+            queue.enable_flushes()?;
+            Ok(queue.configure())
+        };
+        self.queue = kernel("set up the device's queue", configure).await?;
         Ok(())
     }
 
@@ -191,6 +206,7 @@ impl ServedDevice {
             }
         };
         device.engines = note.engines;
+        device.queue = note.queue;
         device.key = key;
         device.write_back_log = write_back_log;
         device.set_limits_lifted(note.limits_lifted);

@@ -14,13 +14,10 @@ use runtime::Instant;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, watch};
 use types::{ClusterId, EngineInstance, NodeId, catch_panic};
 
-/// Raft's tick. An election starts 1 to 2 s after the leader's last message.
-const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of requests per sync.
 const BATCH: usize = 512;
 
@@ -219,7 +216,7 @@ fn describe(error: &dyn std::error::Error) -> String {
 impl Thread {
     fn run(&mut self) -> Result<(), DriverError> {
         self.pulse.here();
-        let mut next_tick = Instant::now() + TICK;
+        let mut next_tick = Instant::now() + self.member.driver().tick_interval();
         loop {
             self.pulse.beat();
             let wait = next_tick.saturating_duration_since(Instant::now());
@@ -236,7 +233,7 @@ impl Thread {
             if now >= next_tick {
                 // After a stall, tick once instead of catching up: this node's own stall says
                 // nothing about its peers.
-                next_tick = now + TICK;
+                next_tick = now + self.member.driver().tick_interval();
                 self.member.take(Request::Step(Input::Tick))?;
             }
             self.flush()?;

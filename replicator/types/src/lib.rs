@@ -9,6 +9,7 @@ mod buf;
 mod epoch;
 mod error;
 mod error_code;
+mod failure_timeout;
 mod id;
 mod isr_mark;
 mod lost;
@@ -25,6 +26,7 @@ pub use buf::{Buf, BufMut, release_idle_buffers, set_buffer_budget};
 pub use epoch::{Epoch, Era, EraStamp, IsrVersion};
 pub use error::IoError;
 pub use error_code::ErrorCode;
+pub use failure_timeout::FailureTimeout;
 pub use id::{
     BootId, ClusterId, EngineInstance, GroupSnapshotId, Incarnation, NodeId, ParseIdError, PoolId,
     ReplicaId, SnapshotId, VolumeId,

@@ -1,7 +1,7 @@
 //! The time limits that decide when a node, a replica or an I/O has failed.
 //!
 //! They only affect how long an outage is waited for. Safety rests on seals and leases (R3, R8),
-//! which are not configurable, so nodes with different timeouts can work together.
+//! so nodes with different timeouts can work together.
 
 use core::ops::RangeInclusive;
 use core::time::Duration;
@@ -9,6 +9,7 @@ use thiserror::Error;
 
 /// The accepted I/O timeouts of a node or a volume, in seconds.
 pub const IO_TIMEOUT_SECONDS: RangeInclusive<u64> = 10..=86_400;
+const MAX_NODE_SECONDS: u64 = 600;
 
 /// The failure timeouts of one node (docs/failover.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,6 +17,7 @@ pub struct Timeouts {
     /// A replica is unreachable once nothing has been received from it for this long.
     pub link: Duration,
     /// A node is down, and its volumes may be fenced, once it has sent no heartbeat for this long.
+    /// The cluster's [`crate::FailureTimeout`] overrides it.
     pub node: Duration,
     /// A replica leaves the ISR once its disk has held up writes for this long without progress,
     /// while the disk of another replica works.
@@ -63,7 +65,7 @@ impl Timeouts {
         let reason = "two pings must fit into it, and TCP closes a silent connection after 10 s";
         let link = check("link", self.link, 2, 9, reason)?;
         let reason = "it must exceed link_timeout_seconds, or an outage would move pods before it affects replicas";
-        let node = check("node", self.node, link + 1, 600, reason)?;
+        let node = check("node", self.node, link + 1, MAX_NODE_SECONDS, reason)?;
         let reason = "it takes 3 s to learn whether the other replicas' disks have stalled too";
         let disk = check("disk", self.disk, 4, 600, reason)?;
         let reason = "a node that died during an outage is not failed over for this long";
@@ -72,6 +74,13 @@ impl Timeouts {
         let min = (node + disk + reconnect + 1).max(*IO_TIMEOUT_SECONDS.start());
         check("io", self.io, min, *IO_TIMEOUT_SECONDS.end(), reason)?;
         Ok(self)
+    }
+
+    /// The longest node timeout with which a replica is still dropped before I/O fails.
+    #[must_use]
+    pub fn longest_node_timeout(&self) -> Duration {
+        let rest = self.disk + self.reconnect + Duration::from_secs(1);
+        self.io.saturating_sub(rest).min(Duration::from_secs(MAX_NODE_SECONDS))
     }
 }
 

@@ -47,13 +47,9 @@ pub fn max_snapshots(capacity: u64) -> u32 {
     (capacity / (16 << 20)).clamp(4096, 65_536) as u32
 }
 
-/// The read lease that each reply of a replica grants its engine, measured by the replica from the
-/// time of the reply (R8).
+/// The longest read lease that a reply of a replica grants its engine, measured by the replica from the
+/// time of the reply. An engine may ask for shorter ones (R8).
 pub const LEASE: Duration = Duration::from_millis(3000);
-
-/// The part of [`LEASE`] that the engine relies on (80%), measured from the time it sent the
-/// request (R8).
-pub const LEASE_ENGINE: Duration = Duration::from_millis(2400);
 
 /// Length of an era (R18).
 pub const ERA: Duration = Duration::from_secs(30);

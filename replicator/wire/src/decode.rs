@@ -6,6 +6,7 @@ use crate::frame::{
     SNAPSHOT_LEN, Signals, code, kind,
 };
 use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
+use core::time::Duration;
 use thiserror::Error;
 use types::{
     BootId, Buf, BufMut, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark,
@@ -425,7 +426,9 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
         kind::MARK_ISR => Request::MarkIsr(isr_mark(&payload)),
         kind::OPENING_MARK => Request::OpeningMark,
-        kind::PING => Request::Ping,
+        kind::PING => {
+            Request::Ping { lease: types::LEASE.saturating_sub(Duration::from_millis(fields.a)) }
+        }
         kind::PREPARE_SNAPSHOT => Request::PrepareSnapshot,
         kind::CLOSE_ERA => Request::CloseEra { era },
         kind::INTENTS => Request::Intents {

@@ -306,7 +306,11 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
         }
         Request::OpeningMark => (Fields { kind: kind::OPENING_MARK, ..none }, None),
         Request::PrepareSnapshot => (Fields { kind: kind::PREPARE_SNAPSHOT, ..none }, None),
-        Request::Ping => (Fields { kind: kind::PING, ..none }, None),
+        Request::Ping { lease } => {
+            // Release 0.4.0 sends 0.
+            let shortened_by = types::LEASE.saturating_sub(*lease).as_millis() as u64;
+            (Fields { kind: kind::PING, a: shortened_by, ..none }, None)
+        }
         Request::CloseEra { era } => (Fields { kind: kind::CLOSE_ERA, era: era.0, ..none }, None),
         Request::Intents { above, first } => (
             Fields {

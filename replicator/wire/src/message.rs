@@ -2,6 +2,7 @@
 //!
 //! Offsets and lengths are in bytes, and offsets count from the start of the volume.
 
+use core::time::Duration;
 use thiserror::Error;
 use types::{
     BootId, Buf, ClusterId, EngineInstance, Epoch, Era, EraStamp, Incarnation, IsrMark, NodeId,
@@ -97,7 +98,11 @@ pub enum Request {
     /// [`SealInfo::opening_mark`].
     OpeningMark,
     /// Never waits for the disk. Its reply renews the lease (R8).
-    Ping,
+    Ping {
+        /// The length of the leases that this reply and the session's later ones grant: whole milliseconds,
+        /// up to [`types::LEASE`]. Release 0.4.0 always grants that much.
+        lease: Duration,
+    },
     /// Reports that `era` of the session's epoch is complete and synced on every ISR member. The
     /// replica durably records it as its last closed era (R18). Sent only to ISR members.
     CloseEra { era: Era },

@@ -35,6 +35,12 @@ enum Command {
     /// Measure the memory, start-up and checkpoints of a large pool. Needs no root, and about 1 GB
     /// each of memory and disk space.
     LargePool(large_pool::Arguments),
+    /// Measure crash recovery on a node without a replica: ext4 and XFS, and PostgreSQL's settings.
+    Recovery(compare::recovery::Arguments),
+    /// Measure the writeback of the page cache beside a reader, on a node without a replica.
+    Writeback(compare::writeback::Arguments),
+    /// Count the needless failovers in an hour of pgbench.
+    Steady(compare::steady::Arguments),
     /// Measure commits beside bulk work on slow links and disks, and throughput on long links.
     Flow(flow::Arguments),
     /// Measure a rebuild, backups and a restore on SATA SSDs and links of 1 Gbit/s.
@@ -64,6 +70,9 @@ fn main() -> Result<()> {
         Command::Compare(arguments) => block_on(compare::run(arguments)),
         Command::Scale(arguments) => scale::run(arguments),
         Command::LargePool(arguments) => large_pool::run(arguments),
+        Command::Recovery(arguments) => block_on(compare::recovery::run(arguments)),
+        Command::Writeback(arguments) => block_on(compare::writeback::run(arguments)),
+        Command::Steady(arguments) => block_on(compare::steady::run(arguments)),
         Command::Flow(arguments) => block_on(flow::run(arguments)),
         Command::Bulk(arguments) => block_on(bulk::run(arguments)),
         Command::Snapshots(arguments) => block_on(snapshots::run(arguments)),

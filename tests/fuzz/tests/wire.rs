@@ -22,7 +22,7 @@ fn frames() -> Vec<Frame> {
         Request::Discard { offset: 0, len: 1 << 20, era },
         Request::WriteZeroes { offset: 0, len: 4096, era },
         Request::MarkIntent { offset: 0, len: 1 << 20, era },
-        Request::Ping,
+        Request::Ping { lease: types::LEASE },
         Request::SyncPoint { number: 12 },
         Request::MarkIsr(types::IsrMark::new(Epoch(3), 2, [types::ReplicaId::from_bytes([7; 16])])),
         Request::Dirty { first: 5 },

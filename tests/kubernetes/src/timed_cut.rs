@@ -9,6 +9,9 @@ use serde_json::Value;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+/// How long the client commits before the cut, while the setup stops using the CPU.
+const WARM_UP_SECONDS: f64 = 2.0;
+
 /// The phases of a failover, in order.
 pub const PHASES: [&str; 8] = [
     "detected",
@@ -87,6 +90,7 @@ impl<'a> Trial<'a> {
         let Self { cluster, postgres, ledger, load, victim, client } = self;
         let volume = postgres.volume(0)?;
         let machine = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        ledger.after(now() + WARM_UP_SECONDS, TIMEOUT)?;
         // Cuts must fall at different points of the cluster's periodic timers.
         std::thread::sleep(Duration::from_secs_f64(now().fract()));
 

@@ -15,6 +15,8 @@ pub enum Counter {
     Attachments,
     /// Volumes that were fenced because their attached node was down.
     Fences,
+    /// Proposals of another failure timeout.
+    TimeoutChanges,
     /// Times that I/O waited for several seconds.
     Pauses,
     /// Writes that were acknowledged while a member lacked an acknowledged write.

@@ -27,6 +27,7 @@ const FLOORS: &[Floor] = &[
     floor(Counter::MovesWithinNodes, "moves within a node", 2000),
     floor(Counter::MovesBetweenNodes, "moves between nodes", 400),
     floor(Counter::WriteBacks, "unreplicated writes", 100_000),
+    floor(Counter::TimeoutChanges, "changes of the failure timeout", 1000),
     floor(Counter::Pauses, "pauses", 1000),
     floor(Counter::Restores, "replicas of clones", 1000),
     floor(Counter::Seeds, "seeded replicas", 100),

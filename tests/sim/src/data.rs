@@ -524,7 +524,7 @@ impl World {
                         self.trigger(Trigger::Snapshotting)
                     }
                     Request::MarkLost { .. } => self.counters.count(Counter::LostMarkers, 1),
-                    Request::Ping if probes => {
+                    Request::Ping { .. } if probes => {
                         if let Some(LinkEnd::Remote(conn)) = end
                             && let Some(conn) = self.net.conns.get(&conn)
                         {

@@ -8,7 +8,7 @@ mod state;
 pub use disk::{Logged, RaftDisk, SimApplied, SimLog};
 pub use state::Meta;
 
-use crate::clock::US;
+use crate::clock::{Time, US};
 use crate::counters::Counter;
 use crate::event::Event;
 use crate::node::{Death, Servers};
@@ -52,6 +52,12 @@ impl World {
         let Some(n) = self.leader() else { return };
         self.note(|| format!("operator at node {}: {command:?}", n + 1));
         self.meta_input(n, Request::Propose(Box::new(command), oneshot::channel().0));
+    }
+
+    /// The time between the Raft ticks of node `n`, whose daemon runs.
+    pub(crate) fn tick_interval(&self, n: usize) -> Time {
+        let process = self.nodes[n].process.as_ref();
+        process.map_or(0, |process| process.meta.member.driver().tick_interval().as_nanos() as Time)
     }
 
     /// Ticks the driver. A node that believes that it leads also gets a linearizable read now and
@@ -172,6 +178,7 @@ impl World {
                     self.counters.count(Counter::MovesBetweenNodes, 1);
                 }
             }
+            Command::SetFailureTimeout { .. } => self.counters.count(Counter::TimeoutChanges, 1),
             Command::CommitGroup { .. } => self.group_step(),
             _ => {}
         }

@@ -18,7 +18,7 @@ use metadata::{
     placement,
 };
 use std::sync::Arc;
-use types::{Incarnation, ReplicaId, SnapshotId};
+use types::{FailureTimeout, Incarnation, ReplicaId, SnapshotId};
 use uuid::Uuid;
 
 impl World {
@@ -44,6 +44,7 @@ impl World {
         self.join_nodes(&state);
         self.remove_nodes(&state);
         self.manage_pools(&state);
+        self.change_failure_timeout(&state);
         if self.operator.snapshots {
             self.manage_restores(&state);
         }
@@ -63,6 +64,24 @@ impl World {
                 self.scrub(record);
             }
         }
+    }
+
+    /// Changes the failure timeout every few seconds, so that nodes often disagree about it. The checks
+    /// after the last fault expect the default.
+    fn change_failure_timeout(&mut self, state: &State) {
+        if state.version < metadata::ClusterVersion::LAST_COPY {
+            return;
+        }
+        let timeout = if self.healing && state.failure_timeout.is_some() {
+            None
+        } else if self.operator.changes_timeout && !self.healing && self.rng.one_in(12) {
+            self.rng.pick(&[1, 1, 1, 2, 3, 5]).map(FailureTimeout)
+        } else {
+            return;
+        };
+        self.request(format!("set the failure timeout to {timeout:?}"), async move |api| {
+            api.set_failure_timeout(timeout).await
+        });
     }
 
     /// Creates the missing volumes, one after the other.

@@ -184,6 +184,9 @@ impl World {
         if Rng::new(seed, 57).chance(30) {
             operator.scrub = Some(Duration::from_secs(Rng::new(seed, 58).between(10, 40)));
         }
+        // These themes check that no node is declared down, which a short timeout does not promise.
+        operator.changes_timeout = !matches!(plan.theme, Theme::Hiccups | Theme::DeadDisks)
+            && Rng::new(seed, 88).chance(40);
         operator.salvages = Rng::new(seed, 55).chance(40);
         operator.replace_after = Duration::from_secs(rng.between(4, 60));
         if plan.theme == Theme::BadSectors {

@@ -166,7 +166,7 @@ impl World {
             }
             Event::Tick { node, run } => {
                 if self.is_run(node, run) {
-                    self.after(100 * MS, Event::Tick { node, run });
+                    self.after(self.tick_interval(node), Event::Tick { node, run });
                     self.raft_tick(node);
                 }
             }

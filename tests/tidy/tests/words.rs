@@ -55,6 +55,8 @@ fn retired_in(line: &str) -> Vec<String> {
     });
     // The kernel's name for the devices that are stacked on another one.
     let line = line.replace(r#"join("holders")"#, "");
+    // A field of Kubernetes' Lease.
+    let line = line.replace("holderIdentity", "").replace("holder_identity", "");
     let mut words = String::new();
     for (previous, letter) in std::iter::once(' ').chain(line.chars()).zip(line.chars()) {
         if previous.is_lowercase() && letter.is_uppercase() {

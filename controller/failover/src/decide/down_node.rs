@@ -26,6 +26,7 @@ impl<'a> Round<'a> {
             return self.emit(subject, ErrorCode::FailoverRefused.name(), text, Duration::ZERO);
         }
         let tainted = self.taint(name);
+        self.evict_shared_services(name, tainted);
         for pod in &observed.workloads(name) {
             if let Some(error) = &pod.decode_error {
                 let text = format!(
@@ -74,7 +75,7 @@ impl<'a> Round<'a> {
         });
     }
 
-    fn push_once(&mut self, action: Action) {
+    pub(super) fn push_once(&mut self, action: Action) {
         if self.pending.insert(format!("{action:?}")) {
             self.actions.push(action);
         }
@@ -149,26 +150,5 @@ impl<'a> Round<'a> {
             return Err(Blocked::Wait(Waiting::Reconnect));
         }
         Ok(())
-    }
-
-    /// Only its operator recreates the pod of a custom resource. If the operator is on a down node
-    /// too, this does what Kubernetes would do five minutes later. An operator that has claims is
-    /// left to the usual rules.
-    fn evict_operator_of(&mut self, pod: &PodView) {
-        let Some(operator) = &pod.operator else { return };
-        let observed = self.observed;
-        for node in observed.down_nodes() {
-            for other in observed.pods.get(node).into_iter().flatten() {
-                if other.application.as_ref() == Some(operator)
-                    && other.controller.as_deref() == Some("ReplicaSet")
-                    && other.claims.is_empty()
-                    && !other.opted_out
-                    && !other.terminating
-                    && other.phase == k8s::Phase::Running
-                {
-                    self.push_once(Action::Evict { node: node.clone(), pod: other.id.clone() });
-                }
-            }
-        }
     }
 }

@@ -103,9 +103,9 @@ async fn pods_of_a_node_are_listed_by_its_name() {
             }] },
         }],
     });
-    let (asked, pods) = served(vec![(200, list)], async |k| k.pods_on("n1").await).await;
+    let (asked, pods) = served(vec![(200, list)], async |k| k.pods_in("db").await).await;
     assert_eq!(asked[0].0, "GET");
-    assert_eq!(asked[0].1, "/api/v1/pods?&fieldSelector=spec.nodeName%3Dn1");
+    assert!(asked[0].1.starts_with("/api/v1/namespaces/db/pods?"), "{}", asked[0].1);
     let pods = pods.unwrap();
     let first = PodView {
         id: pod_id(),
@@ -297,7 +297,7 @@ async fn calls_time_out() {
     let error = kubernetes.delete(&pod_id(), true).await.unwrap_err();
     assert!(matches!(error, CallError::Timeout { .. }), "{error}");
     assert!(!error.answered());
-    let error = kubernetes.pods_on("n1").await.unwrap_err();
+    let error = kubernetes.pods_in("db").await.unwrap_err();
     assert!(error.to_string().contains("within 5 s"), "{error}");
     drop(handle);
 }
@@ -481,11 +481,25 @@ async fn only_a_name_is_put_into_a_url() {
 #[tokio::test]
 async fn pod_that_cannot_be_decoded_hides_no_other() {
     let volumes = json!([{ "name": "data", "persistentVolumeClaim": { "claimName": "data" } }]);
-    let used = json!({ "metadata": { "name": "a" }, "spec": { "volumes": "of a new type" } });
+    let spec = json!({ "nodeName": "n1", "volumes": "of a new type" });
+    let used = json!({ "metadata": { "name": "a" }, "spec": spec });
     let unused = json!({ "spec": { "volumes": volumes, "priority": "of a new type" } });
     let list = json!({ "metadata": {}, "items": [used, unused] });
-    let (_, pods) = served(vec![(200, list)], async |k| k.pods_on("n1").await).await;
+    let (_, pods) = served(vec![(200, list)], async |k| k.pods_in("db").await).await;
     let pods = pods.unwrap();
     assert!(pods[0].id.name == "a" && pods[0].decode_error.is_some(), "{pods:?}");
+    assert_eq!(pods[0].node, "n1");
     assert_eq!(pods[1].claims, ["data"]);
+}
+
+#[tokio::test]
+async fn api_servers_are_the_endpoints_of_their_service() {
+    let endpoints = json!([{ "addresses": ["10.0.0.1"] }, { "addresses": ["fd00::2"] }]);
+    let slice =
+        json!({ "addressType": "IPv4", "endpoints": endpoints, "ports": [{ "port": 6443 }] });
+    let list = json!({ "metadata": {}, "items": [slice] });
+    let (asked, servers) = served(vec![(200, list)], async |k| k.api_servers().await).await;
+    assert!(asked[0].1.contains("metadata.name%3Dkubernetes"), "the role allows only this name");
+    let servers = Vec::from_iter(servers.unwrap().iter().map(ToString::to_string));
+    assert_eq!(servers, ["10.0.0.1:6443", "[fd00::2]:6443"]);
 }

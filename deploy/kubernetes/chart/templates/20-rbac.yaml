@@ -14,7 +14,9 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch, patch]}
-- {apiGroups: [""], resources: [pods], verbs: [list, delete]}
+- {apiGroups: [""], resources: [pods], verbs: [list, watch, delete]}
+# To avoid an API server that is on a down node.
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [""], resources: [persistentvolumes], verbs: [list, watch, patch]}
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}

@@ -14,6 +14,8 @@ rules:
 - {apiGroups: [rbac.authorization.k8s.io], resources: [clusterrolebindings], resourceNames: [holdfast-node], verbs: [list]}
 # For `status`.
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
+- {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
+- {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 {{- if eq $role "administrator" }}

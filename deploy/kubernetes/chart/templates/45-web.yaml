@@ -5,7 +5,6 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 ---
-{{- /* With as many pods as controllers, few of the admission requests of a failover go to the node that is down. */}}
 {{- include "holdfast.deployment" (list . "web" .Values.controller.replicas) }}
       volumes:
       - {name: web-certificate, secret: {secretName: holdfast-web, optional: true}}
@@ -72,6 +71,7 @@ rules:
 # The placement webhook watches the cluster, warns about pods that cannot fail over, and publishes its certificate.
 - {apiGroups: [""], resources: [nodes], verbs: [get, list, watch]}
 - {apiGroups: [""], resources: [pods, persistentvolumes], verbs: [list, watch]}
+- {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
 {{- if .Values.backups.enabled }}

@@ -55,16 +55,22 @@ so Pod Security protects nothing there. */}}
     expression: request.namespace == "{{ .Release.Namespace }}" && oldObject.metadata.?labels["holdfast.dev/guard"].hasValue()
   - name: hasClaim
     expression: oldObject.spec.?volumes.orValue([]).exists(volume, has(volume.persistentVolumeClaim) || has(volume.ephemeral))
-  # A failover also evicts the operator that has to recreate a pod, if that ran on a node that is down.
+  # A failover also evicts pods that it depends on from a node that is down: an operator, the cluster's DNS, and Holdfast's webhook.
+  - name: isOfDeployment
+    expression: oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == "ReplicaSet")
   - name: mayBeOperator
-    expression: >-
-      request.namespace != "kube-system" && oldObject.metadata.?labels["app.kubernetes.io/name"].orValue("holdfast") != "holdfast" &&
-      oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.kind == "ReplicaSet")
+    expression: request.namespace != "kube-system" && oldObject.metadata.?labels["app.kubernetes.io/name"].orValue("holdfast") != "holdfast"
+  - name: isDns
+    expression: request.namespace == "kube-system" && oldObject.metadata.?labels["k8s-app"].orValue("") == "kube-dns"
+  - name: isWebhook
+    expression: request.namespace == "{{ .Release.Namespace }}" && oldObject.metadata.?labels["app.kubernetes.io/component"].orValue("") == "web"
   validations:
   - message: holdfast-web may delete only guards
     expression: variables.isGuard || !request.userInfo.username.endsWith(":holdfast-web")
-  - message: the pod has no claim, and is neither a guard nor an operator
-    expression: variables.isGuard || variables.hasClaim || variables.mayBeOperator
+  - message: the pod has no claim, and is neither a guard nor an operator, the cluster's DNS or Holdfast's webhook
+    expression: >-
+      variables.isGuard || variables.hasClaim ||
+      (variables.isOfDeployment && (variables.mayBeOperator || variables.isDns || variables.isWebhook))
 {{- if .Values.drainProtection.enabled }}
 ---
 {{- include "holdfast.policy" (list . "holdfast-guards" "controller") }}

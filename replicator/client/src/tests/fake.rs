@@ -242,6 +242,12 @@ impl Control for Service {
     async fn get_cluster(&self, _: Request<GetClusterRequest>) -> Answered<GetClusterResponse> {
         self.answer(GetClusterResponse::default)
     }
+    async fn set_failure_timeout(
+        &self,
+        _: Request<SetFailureTimeoutRequest>,
+    ) -> Answered<SetFailureTimeoutResponse> {
+        self.answer(SetFailureTimeoutResponse::default)
+    }
     async fn finalize_upgrade(
         &self,
         _: Request<FinalizeUpgradeRequest>,

@@ -187,6 +187,7 @@ mod tests {
             ("--x-------x", "Transfer", "RestoreVolume"),
             ("--x--x-----", "Control", "FenceVolume RecordFailover RemoveNode"),
             ("--x--------", "Control", "ReplaceDisk ChangeKey CompareReplicas AnyFutureCall"),
+            ("--x--------", "Control", "SetFailureTimeout"),
             ("--x--------", "Salvage", "PlanSalvage SalvageVolume AdoptOrphan DeleteOrphan"),
             ("--x--------", "Losses", "LocateLoss"),
             ("--x--------", "Recovery", "RecoverCluster"),

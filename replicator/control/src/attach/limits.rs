@@ -7,8 +7,8 @@ use std::sync::Arc;
 use tonic::Status;
 use types::VolumeId;
 
-/// Sends the effective limits to the engine. The lock orders concurrent calls, so that the latest
-/// limits win.
+/// Sends the effective limits and the length of leases to the engine. The lock orders concurrent calls, so
+/// that the latest win.
 pub(super) fn apply(attacher: &Attacher, record: &Volume) {
     let locals = attacher.attachments.inner();
     let device = locals.get(&record.volume).and_then(|local| local.device.as_ref());
@@ -19,6 +19,7 @@ pub(super) fn apply(attacher: &Attacher, record: &Volume) {
         record.limits
     };
     attacher.data.set_limits(record.volume, limits);
+    attacher.data.set_lease_length(record.volume, attacher.node.meta.state().pace().lease());
 }
 
 /// Suspends or restores the limits of `volume`. The setting survives a restart of the daemon.

@@ -33,12 +33,17 @@ pub(super) async fn follow(attacher: Arc<Attacher>) {
     let mut status = node.meta.watch_status();
     let mut sent: BTreeMap<VolumeId, (Epoch, Vec<MemberSpec>, Limits)> = BTreeMap::new();
     let mut applied = 0;
+    let mut failure_timeout = None;
     loop {
         let superseded = status.borrow_and_update().suspended == Some(Suspension::Superseded);
         let (locals, state) = observe(&attacher.attachments, || node.meta.state());
         let changes =
             state.changes_since(applied).filter(|changes| changes.nodes.is_empty() && !superseded);
         applied = state.applied;
+        if failure_timeout != state.failure_timeout {
+            failure_timeout = state.failure_timeout;
+            sent.clear();
+        }
         sent.retain(|volume, _| locals.binary_search_by_key(volume, |(id, ..)| *id).is_ok());
         for (volume, epoch, instance) in locals {
             let unchanged =

@@ -74,7 +74,8 @@ pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
     let mut space_version = None;
     loop {
         sleep_until(due).await;
-        due = Instant::now() + until_next(HEARTBEAT_INTERVAL);
+        let pace = node.meta.state().pace();
+        due = Instant::now() + until_next(pace.scale(HEARTBEAT_INTERVAL));
         if node.meta.is_suspended() {
             continue;
         }
@@ -83,10 +84,16 @@ pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
         let answer = if leads {
             Ok(record_locally(&heartbeat, usage, space_version))
         } else {
-            node.proposer
-                .peers(HEARTBEAT_TIMEOUT)
-                .heartbeat(request(&heartbeat, &usage, space_version))
-                .await
+            let peers = node.proposer.peers(pace.scale(HEARTBEAT_TIMEOUT));
+            tokio::select! {
+                biased;
+                answer = peers.heartbeat(request(&heartbeat, &usage, space_version)) => answer,
+                // The call may be waiting for a leader that is down, while its successor counts our silence.
+                () = node.meta.next_leader() => {
+                    due = Instant::now();
+                    continue;
+                }
+            }
         };
         if let Ok(answer) = &answer {
             if answer.usage_accepted {

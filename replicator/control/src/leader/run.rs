@@ -18,7 +18,7 @@ use hostio::watchdog::Pulse;
 use metadata::{ChangeError, Command, RaftStatus, State};
 use policy::fence::{Action, Candidate, fence_instance};
 use policy::leader::{Key, Step};
-use policy::liveness::QuorumHistory;
+use policy::liveness::{HEARTBEAT_INTERVAL, QuorumHistory};
 use policy::{replace, snapshot};
 use runtime::{sleep, timeout};
 use std::sync::Arc;
@@ -47,15 +47,15 @@ pub(super) async fn run(leader: Arc<Leader>, pulse: Pulse) {
         pulse.rest();
         let here = node.config.node;
         let leads = |status: &RaftStatus| {
-            history.observe(status.leader.is_some(), boottime());
+            history.observe(status.leader.is_some(), node.meta.state().pace(), boottime());
             status.leader == Some(here)
         };
-        let term = match status.wait_for(leads).await {
-            Ok(leading) => leading.term,
+        let RaftStatus { term, predecessor, .. } = match status.wait_for(leads).await {
+            Ok(leading) => leading.clone(),
             Err(_) => return,
         };
         tracing::info!(node = %here, term, "this node is now the leader");
-        let monitor = history.monitor(&node.config.timeouts, boottime());
+        let monitor = history.monitor(&node.config.timeouts, predecessor, boottime());
         leader.heartbeats.restart(monitor, &node.config);
         lead(&leader, term, &pulse).await;
         tracing::info!(node = %here, term, "this node is no longer the leader");
@@ -90,7 +90,7 @@ async fn lead(leader: &Arc<Leader>, term: u64, pulse: &Pulse) {
         }
         if !current {
             current = is_current(&leader.node).await;
-            interval = TICK_INTERVAL;
+            interval = leader.node.meta.state().pace().scale(TICK_INTERVAL);
             continue;
         }
         applied.borrow_and_update();
@@ -106,9 +106,13 @@ async fn lead(leader: &Arc<Leader>, term: u64, pulse: &Pulse) {
 
 /// Frequent ticks only serve to declare a node down on time, so they begin when a heartbeat is late.
 fn tick_interval(leader: &Leader, state: &State) -> Duration {
-    use policy::liveness::HEARTBEAT_INTERVAL;
-    let late = |id| leader.heartbeats.silence(id).is_none_or(|time| time > 2 * HEARTBEAT_INTERVAL);
-    if state.nodes.keys().copied().any(late) { TICK_INTERVAL } else { HEARTBEAT_INTERVAL }
+    let heartbeat = state.pace().scale(HEARTBEAT_INTERVAL);
+    let late = |id| leader.heartbeats.silence(id).is_none_or(|time| time > 2 * heartbeat);
+    if state.nodes.keys().copied().any(late) {
+        state.pace().scale(TICK_INTERVAL)
+    } else {
+        heartbeat
+    }
 }
 
 /// A node that reverts a volume responds slowly, and a down node not at all. Such steps must not

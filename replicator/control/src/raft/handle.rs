@@ -150,9 +150,18 @@ impl MetaHandle {
     /// updated, and the leader in it may have been replaced.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        let stalled =
-            self.writing_since.borrow().is_some_and(|at| at.elapsed() >= ELECTION_TIMEOUT);
+        let timeout = self.state.borrow().pace().scale(ELECTION_TIMEOUT);
+        let stalled = self.writing_since.borrow().is_some_and(|at| at.elapsed() >= timeout);
         self.status.borrow().leader.filter(|_| !stalled)
+    }
+
+    /// Completes when this node knows another leader than it does now.
+    pub async fn next_leader(&self) {
+        let mut status = self.watch_status();
+        let known = status.borrow().leader;
+        if status.wait_for(|now| now.leader.is_some() && now.leader != known).await.is_err() {
+            core::future::pending::<()>().await;
+        }
     }
 
     /// This node's view of Raft.

@@ -10,8 +10,8 @@ use super::state::Core;
 use super::unverified::Unverified;
 use crate::api::{LinkId, Output};
 use core::time::Duration;
+use types::Instant;
 use types::plant::{Bug, planted};
-use types::{Instant, LEASE_ENGINE};
 use wire::{Hello, Reply, Request, Role, SealInfo};
 
 /// The delay between connection attempts.
@@ -193,9 +193,18 @@ impl Core {
         }
     }
 
+    /// The length of the leases that pings ask for.
+    pub fn lease_length(&self) -> Duration {
+        self.lease_length.requested()
+    }
+
+    pub fn set_lease_length(&mut self, length: Duration) {
+        self.lease_length.set(length);
+    }
+
     pub fn ping(&mut self, index: usize) {
         self.members[index].pinged = self.now();
-        self.send_to(index, Purpose::Ping, Request::Ping);
+        self.send_to(index, Purpose::Ping, Request::Ping { lease: self.lease_length() });
     }
 
     /// Records that the member is alive and extends its lease. Returns the purpose of the request,
@@ -213,11 +222,12 @@ impl Core {
         member.heard = now;
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
         member.alive_at = member.alive_at.max(req.sent());
+        let trusted_until = req.sent().after(self.lease_length.trusted(req.request()));
         if let Reply::Pong { stalled_ms, available, .. } = *reply {
             member.space_limit = self.unreplicated.space_limit(available);
             let stalled = Duration::from_millis(stalled_ms);
             member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));
-            let late = now.since(req.sent()) >= LEASE_ENGINE;
+            let late = now >= trusted_until;
             if !late {
                 member.late_since = None;
             } else if member.late_since.is_none() {
@@ -233,7 +243,7 @@ impl Core {
         // The reply to a seal grants no lease, because it may have waited long for an earlier
         // engine's lease to expire. Nor does a replica that may yet turn out to be an older image.
         if !matches!(reply, Reply::Failed(_)) && !req.purpose().precedes_admission() {
-            member.lease = member.lease.max(req.sent().after(LEASE_ENGINE));
+            member.lease = member.lease.max(trusted_until);
         }
         Some(req.purpose())
     }

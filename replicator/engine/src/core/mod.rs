@@ -16,6 +16,7 @@ mod era;
 mod event;
 mod in_flight;
 mod isr_mark;
+mod leases;
 mod links;
 mod lock;
 mod marks;

@@ -2,6 +2,7 @@
 
 use super::era::Eras;
 use super::in_flight::InFlightTable;
+use super::leases::LeaseLength;
 use super::lock::IntervalLock;
 use super::marks::Marks;
 use super::mask::MAX_MEMBERS;
@@ -67,6 +68,7 @@ pub struct Core {
     write_back: bool,
     /// Whether the user has flushed a write, and so knows that the device has a volatile cache.
     user_flushes: bool,
+    pub(super) lease_length: LeaseLength,
     pub(super) unreplicated: Unreplicated,
     pub(super) out: Outputs,
     pub(super) members: Vec<Member>,
@@ -97,6 +99,7 @@ impl Core {
             now: Instant(0),
             resumed: Instant(0),
             io_timeout: None,
+            lease_length: LeaseLength::default(),
             last_link: 0,
             completed_writes: 1,
             flushed_writes: 0,

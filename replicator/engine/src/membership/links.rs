@@ -12,9 +12,8 @@ use wire::Reply;
 
 /// A connection attempt is aborted and retried after this long.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Each link is pinged at this interval, to renew the lease and to detect a dead peer or a stalled
-/// disk. Other replies cannot replace that: they may have been queued for longer than a lease.
-const PING_INTERVAL: Duration = Duration::from_millis(800);
+/// How much later than due a ping may be sent, because the engine's timer is coarse.
+const PING_SLACK: Duration = Duration::from_millis(200);
 /// The ping interval while a read is waiting for the member's lease.
 const URGENT_PING_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -42,13 +41,19 @@ pub fn keepalive(bus: &mut impl Bus, index: usize, reads_wait: bool) {
         Link::Up { .. } => {
             // Renew an expired lease sooner if a read is waiting for it.
             let urgent = reads_wait && member.lease <= now;
-            let interval = if urgent { URGENT_PING_INTERVAL } else { PING_INTERVAL };
+            let interval = if urgent { URGENT_PING_INTERVAL } else { ping_interval(bus) };
             if now.since(member.pinged) >= interval {
                 bus.ping(index);
             }
         }
         Link::Down { .. } | Link::Connecting { .. } | Link::Sealing { .. } => {}
     }
+}
+
+/// Each link is pinged three times per lease, to renew that and to detect a dead peer or a stalled
+/// disk. Other replies cannot replace the pings: they may have been queued for longer than a lease.
+fn ping_interval(core: &Core) -> Duration {
+    (core.lease_length() / 3).saturating_sub(PING_SLACK)
 }
 
 fn seal_timeout(core: &Core, member: &Member) -> Duration {

@@ -456,7 +456,7 @@ impl Replica {
                 assert!(!self.is_old, "0.3.0 would close the connection");
                 Reply::Done
             }
-            Request::Ping | Request::Seal => Reply::Done,
+            Request::Ping { .. } | Request::Seal => Reply::Done,
         }
     }
 

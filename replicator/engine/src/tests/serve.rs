@@ -123,7 +123,7 @@ impl World {
                 }
                 Err(error) => self.answer(index, key, seq, Reply::Failed(error), false),
             },
-            Request::Ping => {
+            Request::Ping { .. } => {
                 let stalled_ms = self.now.since(replica.progress).as_millis() as u64;
                 let available = if replica.full { 0 } else { 1 << 40 };
                 let suspect = replica.slow_errors.suspects.first().copied();

@@ -107,6 +107,25 @@ fn member_whose_lease_is_always_late_is_dropped_before_reads_fail() {
     assert_eq!(world.isr(), [0]);
 }
 
+#[test]
+fn reads_stop_before_a_short_lease_expires() {
+    for (lease, is_answered) in [(types::LEASE, true), (ms(1000), false)] {
+        let (mut world, slot) = World::active(2);
+        world.step(slot, crate::Input::LeaseLength(lease));
+        world.run(ms(5000));
+        let read = world.read(slot, 5);
+        world.run(ms(10));
+        assert_eq!(world.result(read), Some(Ok(())), "pings renew a lease of {lease:?} in time");
+        world.write(slot, 5, 1, true);
+        world.run(ms(10));
+        world.replicas[1].silent_until = world.now.after(ms(60_000));
+        world.run(ms(900));
+        let read = world.read(slot, 5);
+        world.run(ms(50));
+        assert_eq!(world.result(read).is_some(), is_answered, "a lease of {lease:?}");
+    }
+}
+
 /// A disk may be slow to report a bad sector, while the rest of the volume is fine (R4).
 #[test]
 fn unanswered_read_on_the_only_replica_fails_alone() {

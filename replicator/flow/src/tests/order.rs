@@ -67,7 +67,11 @@ fn frequent_requests_do_not_wait_for_background_work() {
 fn only_a_ping_overtakes_a_barrier() {
     let gate = &mut Gate::default();
     let barrier = Request::CloseEra { era: Era(1) };
-    push(gate, 1, [LARGE, LARGE, barrier, Request::Flush, SMALL, Request::Ping]);
+    push(
+        gate,
+        1,
+        [LARGE, LARGE, barrier, Request::Flush, SMALL, Request::Ping { lease: types::LEASE }],
+    );
     assert_eq!(passing(gate, 0), [(1, 6), (1, 1)]);
     gate.answered(Instant(0), 1, 1);
     assert_eq!(passing(gate, 0), [(1, 2), (1, 3), (1, 4), (1, 5)]);
@@ -90,6 +94,15 @@ fn a_deep_queue_of_small_requests_is_bulk_work() {
     push(gate, 1, vec![SMALL; 500]);
     push(gate, 2, [LARGE]);
     assert!(serve(gate, 10).contains(&2));
+}
+
+#[test]
+fn a_read_overtakes_the_writeback_of_its_own_volume() {
+    let gate = &mut Gate::default();
+    let data = types::Buf::copy_of(&[0; 8192]);
+    let write = Request::Write { offset: 0, data, crc: 0, era: Era(1) };
+    push(gate, 1, vec![write; 200].into_iter().chain([SMALL]));
+    assert!(passing(gate, 0).contains(&(1, 201)));
 }
 
 #[test]

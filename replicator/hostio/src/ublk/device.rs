@@ -207,13 +207,7 @@ impl UblkDevice {
     /// # Errors
     /// [`HostError::Sys`].
     pub fn start(&self) -> Result<(), HostError> {
-        self.serve("start", command::START_DEV)?;
-        // A single-queue disk gets a scheduler by default, but a volume gains nothing from sorted
-        // requests.
-        if let Err(error) = std::fs::write(self.sys("queue/scheduler"), "none") {
-            tracing::debug!(%error, device = %self.path.display(), "cannot disable the I/O scheduler");
-        }
-        Ok(())
+        self.serve("start", command::START_DEV)
     }
 
     /// Waits until the kernel has requeued the requests of a dead server.

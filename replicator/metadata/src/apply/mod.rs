@@ -304,6 +304,10 @@ impl Change {
             Command::AbortMigration { volume, target } => {
                 self.abort_migration(state, *volume, *target)
             }
+            Command::SetFailureTimeout { timeout } => {
+                state.failure_timeout = *timeout;
+                change::OK
+            }
             Command::SetKey { volume, key } => self.set_key(state, *volume, key),
             Command::RecordAction { volume, message } => {
                 self.record_action(state, *volume, message)

@@ -6,6 +6,7 @@ use crate::outcome::Outcome;
 use crate::state::{Membership, State};
 use crate::storage::Suspension;
 use core::fmt;
+use core::time::Duration;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use types::NodeId;
@@ -100,6 +101,14 @@ impl fmt::Display for Role {
     }
 }
 
+/// The leader that this node followed before it was elected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Predecessor {
+    pub node: NodeId,
+    /// The time from its last message to the election, to within one tick.
+    pub silence: Duration,
+}
+
 /// Raft as this node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RaftStatus {
@@ -120,6 +129,8 @@ pub struct RaftStatus {
     pub suspended: Option<Suspension>,
     /// What this node could not apply, if that has taken it out of Raft.
     pub halted: Option<String>,
+    /// Set only while this node leads.
+    pub predecessor: Option<Predecessor>,
 }
 
 impl RaftStatus {
@@ -137,7 +148,7 @@ impl RaftStatus {
 /// exactly one answer.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A tick passed (100 ms in production).
+    /// A tick passed; see [`super::Driver::tick_interval`].
     Tick,
     /// A message from another member's [`Output::Send`].
     Message(Vec<u8>),

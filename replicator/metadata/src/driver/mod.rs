@@ -14,7 +14,9 @@ mod message;
 mod open;
 mod suspension;
 
-pub use api::{Change, ChangeError, Input, MAX_VOTERS, Output, ProposeError, RaftStatus, Role};
+pub use api::{
+    Change, ChangeError, Input, MAX_VOTERS, Output, Predecessor, ProposeError, RaftStatus, Role,
+};
 pub use message::sender_of;
 
 use crate::codec::{self, CodecError};
@@ -23,6 +25,7 @@ use crate::state::State;
 use crate::storage::{AppliedStore, HardState, LogStore, StoreError, Suspension};
 use crate::version::{UnsupportedVersion, Versions};
 use core::mem;
+use core::time::Duration;
 use memory::MemoryLog;
 use raft::prelude::{Entry, Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
@@ -32,6 +35,8 @@ use thiserror::Error;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, NodeId, Panic};
 
+/// The interval of ticks at the default failure timeout.
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum number of ticks without a leader before a node starts an election. The actual
 /// timeout is 10 to 19 ticks.
 const ELECTION_TICKS: usize = 10;
@@ -43,8 +48,8 @@ const MESSAGE_BYTES: u64 = 1 << 20;
 const MESSAGES_IN_FLIGHT: usize = 64;
 /// Bytes of uncommitted entries on a leader; beyond that proposals are refused as busy.
 const UNCOMMITTED_BYTES: u64 = 8 << 20;
-/// Ticks after which an unacknowledged snapshot is sent again.
-const SNAPSHOT_TICKS: u32 = 50;
+/// An unacknowledged snapshot is sent again after this long.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many entries a learner may be behind and still be promoted.
 const MAX_LEARNER_LAG: u64 = 16;
 
@@ -151,8 +156,11 @@ pub struct Driver<L, A> {
     /// Reads in progress by their number, and the term in which they were started.
     reads: BTreeMap<u64, Vec<u64>>,
     reads_term: u64,
-    /// For each follower that was sent a snapshot, the ticks since then.
-    snapshots_sent: BTreeMap<u64, u32>,
+    /// For each follower that was sent a snapshot, the time since then.
+    snapshots_sent: BTreeMap<u64, Duration>,
+    /// The last other node that led. Its silence is counted in ticks, so a stall of this node does not add
+    /// to it.
+    last_leader: Option<Predecessor>,
 }
 
 impl<L: LogStore, A: AppliedStore> Driver<L, A> {
@@ -172,6 +180,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             Input::Tick | Input::Campaign | Input::Message(_) if self.halted.is_some() => {}
             Input::Tick | Input::Campaign if self.suspension().is_some() => {}
             Input::Tick => {
+                self.count_leaders_silence();
                 self.raw.tick();
                 self.retry_timed_out_snapshots();
             }
@@ -223,6 +232,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
         Ok(())
     }
 
+    /// The time until the next [`Input::Tick`] is due. An election starts after 10 to 19 of them.
+    #[must_use]
+    pub fn tick_interval(&self) -> Duration {
+        self.state.pace().scale(TICK_INTERVAL)
+    }
+
     /// Replaces [`DriverConfig::election_ticks`] from the next step on.
     pub fn set_election_ticks(&mut self, ticks: usize) {
         self.config.election_ticks = Some(ticks);
@@ -264,6 +279,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             membership: self.state.membership.clone(),
             suspended: self.suspension().or(self.halted.as_ref().map(|_| Suspension::Halted)),
             halted: self.halted.clone(),
+            predecessor: self.last_leader.filter(|_| self.leads()),
         }
     }
 
@@ -315,7 +331,22 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             // For example, the peer is unknown. Raft's state is unchanged.
             tracing::debug!(from, %error, "Raft rejected a message");
         }
+        let node = NodeId(from);
+        if self.raw.raft.leader_id == from || self.last_leader.is_some_and(|last| last.node == node)
+        {
+            self.last_leader = Some(Predecessor { node, silence: Duration::ZERO });
+        }
         Ok(())
+    }
+
+    /// The count stops while this node leads, so that its status does not change with every tick.
+    fn count_leaders_silence(&mut self) {
+        let tick = self.tick_interval();
+        if !self.leads()
+            && let Some(last) = &mut self.last_leader
+        {
+            last.silence += tick;
+        }
     }
 
     /// Continues with a new instance of raft-rs, whose hard state is `durable`.
@@ -449,11 +480,12 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             Vec::new()
         };
         self.snapshots_sent.retain(|id, _| waiting.contains(id));
+        let tick = self.tick_interval();
         for id in waiting {
-            let ticks = self.snapshots_sent.entry(id).or_insert(0);
-            *ticks += 1;
-            if *ticks >= SNAPSHOT_TICKS {
-                *ticks = 0;
+            let waited = self.snapshots_sent.entry(id).or_default();
+            *waited += tick;
+            if *waited >= SNAPSHOT_TIMEOUT {
+                *waited = Duration::ZERO;
                 self.raw.report_snapshot(id, SnapshotStatus::Failure);
             }
         }

@@ -124,6 +124,7 @@ impl<L: LogStore, A: AppliedStore> Driver<L, A> {
             reads: BTreeMap::new(),
             reads_term: 0,
             snapshots_sent: BTreeMap::new(),
+            last_leader: None,
             opened_at: last,
         };
         driver.expect_index(cached)?;

@@ -89,6 +89,7 @@ pub fn plan(running: &[Inventory], request: &Request) -> Result<Plan, RecoveryEr
             .chain([(start, event)])
             .collect(),
         last_event: start,
+        failure_timeout: base.failure_timeout,
         ..State::default()
     };
     let mut volumes = Vec::new();

@@ -24,6 +24,8 @@ pub(super) struct Header {
     pub(super) digest: u64,
     #[serde(default, skip_serializing_if = "metadata::Timeline::is_empty")]
     pub(super) timeline: metadata::Timeline,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) failure_timeout: Option<types::FailureTimeout>,
 }
 
 /// Changes that lead from one state to a later one.
@@ -54,6 +56,7 @@ impl Batch {
             records: 0,
             digest: 0,
             timeline: state.timeline.clone(),
+            failure_timeout: state.failure_timeout,
         };
         Ok(Self {
             all: false,

@@ -239,6 +239,7 @@ impl Db {
         state.applied_term = header.applied_term;
         state.lineage = header.lineage;
         state.timeline = header.timeline;
+        state.failure_timeout = header.failure_timeout;
         state.membership = header.membership;
         state.removed_nodes = header.removed_nodes;
         state.last_event = header.last_event;

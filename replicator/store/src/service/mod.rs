@@ -237,7 +237,8 @@ impl Service {
                 sessions.reply(pool, caller, Reply::Mark(mark), out);
             }
             Request::Seal => sessions.seal(pool, caller, out),
-            Request::Ping => {
+            Request::Ping { lease } => {
+                sessions.set_lease(caller, lease);
                 let available = pool.space().available(pool.state(), caller.replica);
                 let suspect = pool.suspects(caller.replica).next();
                 let pong = Reply::Pong { stalled_ms: pool.stalled_ms(), available, suspect };

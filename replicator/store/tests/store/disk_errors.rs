@@ -106,7 +106,7 @@ fn the_wait_for_space_is_limited() {
 }
 
 fn stalled_ms(node: &mut Node, session: SessionId) -> u64 {
-    let seq = node.send(session, Request::Ping);
+    let seq = node.send(session, Request::Ping { lease: types::LEASE });
     let Some(Reply::Pong { stalled_ms, .. }) = node.take(session, seq) else { panic!("no pong") };
     stalled_ms
 }

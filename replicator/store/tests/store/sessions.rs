@@ -76,7 +76,7 @@ fn before_its_seal_a_session_may_only_seal() {
     let mut node = node();
     let session = node.session(Node::hello(1, 1, Role::Engine)).unwrap();
     for request in [
-        Request::Ping,
+        Request::Ping { lease: types::LEASE },
         Request::Flush,
         write(0, filled(4096, 1), 1),
         Request::Read { offset: 0, len: 4096 },
@@ -142,7 +142,7 @@ fn a_seal_closes_older_sessions_and_waits_for_their_io_and_lease() {
     assert_eq!(node.read(new, 2 * MIB, 4096), filled(4096, 0), "a dropped request was done");
     assert_eq!(node.read(new, 0, 4096), filled(4096, 2));
     // Requests of closed sessions are ignored.
-    let seq = node.send(old, Request::Ping);
+    let seq = node.send(old, Request::Ping { lease: types::LEASE });
     assert_eq!(node.take(old, seq), None);
 }
 
@@ -185,7 +185,7 @@ fn a_lease_is_waited_for_to_the_millisecond_or_given_back() {
     for (what, waits) in table {
         let mut node = node();
         let (old, _) = node.attach(1, 1, Role::Engine);
-        assert!(matches!(node.ask(old, Request::Ping), Reply::Pong { .. }));
+        assert!(matches!(node.ask(old, Request::Ping { lease: types::LEASE }), Reply::Pong { .. }));
         match what {
             "close" => drop(node.ask(old, Request::Close { clean: false })),
             "disconnect" => node.step(Input::Disconnected { session: old }),
@@ -204,6 +204,27 @@ fn a_lease_is_waited_for_to_the_millisecond_or_given_back() {
             node.pass(1);
             assert!(sealed(node.take(new, seq)).is_some());
         }
+    }
+}
+
+#[test]
+fn ping_shortens_the_later_leases_but_none_that_was_granted() {
+    let short = Request::Ping { lease: core::time::Duration::from_secs(1) };
+    // The time between the last long lease and the short ones, and how long a seal then waits.
+    for (between_ms, wait_ms) in [(500, 2500), (5000, 1000)] {
+        let mut node = node();
+        let (old, _) = node.attach(1, 1, Role::Engine);
+        node.ask(old, Request::Ping { lease: types::LEASE });
+        node.pass(between_ms);
+        node.ask(old, short.clone());
+        node.ask(old, Request::Snapshots);
+        let new = node.session(Node::hello(1, 2, Role::Engine)).unwrap();
+        let seq = node.send(new, Request::Seal);
+        node.complete_all();
+        node.pass(wait_ms - 1);
+        assert_eq!(node.take(new, seq), None);
+        node.pass(1);
+        assert!(sealed(node.take(new, seq)).is_some());
     }
 }
 
@@ -296,7 +317,7 @@ fn pending_seal_does_not_take_over_the_lease() {
 fn the_same_engine_reconnects_without_waiting_for_its_own_lease() {
     let mut node = node();
     let (old, _) = node.attach(1, 1, Role::Engine);
-    assert!(matches!(node.ask(old, Request::Ping), Reply::Pong { .. }));
+    assert!(matches!(node.ask(old, Request::Ping { lease: types::LEASE }), Reply::Pong { .. }));
     let new = node.session(Node::hello(1, 1, Role::Engine)).unwrap();
     let seq = node.send(new, Request::Seal);
     node.complete_all();
@@ -478,6 +499,10 @@ fn deleting_a_replica_closes_its_sessions() {
     assert!(node.store.replicas().is_empty());
     node.admin(Admin::DeleteReplica { replica: replica(1) }).unwrap();
     let ghost = SessionId(1);
-    node.step(Input::Request { session: ghost, seq: 1, request: Request::Ping });
+    node.step(Input::Request {
+        session: ghost,
+        seq: 1,
+        request: Request::Ping { lease: types::LEASE },
+    });
     assert!(node.last.is_empty());
 }

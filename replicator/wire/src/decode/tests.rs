@@ -50,7 +50,7 @@ fn samples() -> Vec<Frame> {
         Request::Discard { offset: 0, len: 1 << 30, era },
         Request::WriteZeroes { offset: 4096, len: 4096, era },
         Request::MarkIntent { offset: 1 << 20, len: 4096, era },
-        Request::Ping,
+        Request::Ping { lease: types::LEASE },
         Request::SyncPoint { number: 12 },
         Request::MarkIsr(types::IsrMark::new(Epoch(3), 2, [types::ReplicaId::from_bytes([7; 16])])),
         Request::Dirty { first: 5 },
@@ -204,7 +204,9 @@ fn invalid_lengths_are_refused_before_allocating() {
         (0, 0),
         (200, 0),
     ] {
-        let mut header = encode(&Frame::Request { seq: 1, request: Request::Ping }).header;
+        let mut header =
+            encode(&Frame::Request { seq: 1, request: Request::Ping { lease: types::LEASE } })
+                .header;
         header[6] = kind;
         header[36..40].copy_from_slice(&len.to_le_bytes());
         let crc = crc32c(&header[..60]);
@@ -214,9 +216,18 @@ fn invalid_lengths_are_refused_before_allocating() {
 }
 
 #[test]
+fn ping_carries_the_length_of_its_lease() {
+    let ping = Frame::Request { seq: 1, request: Request::Ping { lease: Duration::from_secs(1) } };
+    assert_eq!(run(&encode(&ping).header, 64), Ok(vec![ping]));
+}
+
+#[test]
 fn connection_uses_the_newest_common_version() {
     let with = |oldest, newest| {
-        let mut ping = crate::encode(&Frame::Request { seq: 1, request: Request::Ping });
+        let mut ping = crate::encode(&Frame::Request {
+            seq: 1,
+            request: Request::Ping { lease: types::LEASE },
+        });
         let mut decoder = Decoder::default();
         ping.header[4..6].copy_from_slice(&[oldest, newest]);
         let header = ping.fragment(0..0, Signals::default()).header;

@@ -72,6 +72,8 @@ pub struct Setup {
     pub size: u64,
     /// Whether Holdfast's pools need extra capacity for snapshots.
     pub snapshots: bool,
+    /// Whether Holdfast's replicas are both on other nodes than the workload.
+    pub remote: bool,
     /// Holdfast's front-end; `None` uses the node's default.
     pub frontend: Option<&'static str>,
     /// [`start`] shapes the links. The disks stay fast until [`Hardware::shape_disks`].
@@ -80,7 +82,7 @@ pub struct Setup {
 
 impl Setup {
     pub fn new(size: u64, hardware: Hardware) -> Self {
-        Self { size, snapshots: false, frontend: None, hardware }
+        Self { size, snapshots: false, remote: false, frontend: None, hardware }
     }
 }
 
@@ -166,22 +168,28 @@ impl Volume {
 
 /// Starts `contender` in `dir`.
 pub async fn start(contender: Contender, dir: &Path, setup: Setup) -> Result<Running> {
-    ensure!(!dir.exists(), "{} already exists; remove it or choose another --dir", dir.display());
-    let guard = Guard::of(dir)?;
     match contender {
         Contender::Repl2
         | Contender::Baseline
         | Contender::Plain
         | Contender::Crowded
         | Contender::Repl1
-        | Contender::LoopPools => holdfast(contender, dir, setup, guard).await,
+        | Contender::LoopPools => holdfast(contender, dir, setup).await,
         _ => {
+            let guard = guard_of_new(dir)?;
             other(contender, Site { layout: Registry::default().claim(dir)?, _guard: guard }, setup)
         }
     }
 }
 
-async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) -> Result<Running> {
+fn guard_of_new(dir: &Path) -> Result<Guard> {
+    ensure!(!dir.exists(), "{} already exists; remove it or choose another --dir", dir.display());
+    Guard::of(dir)
+}
+
+/// Starts the nodes of a contender that is Holdfast, without a volume.
+pub async fn start_lab(contender: Contender, dir: &Path, setup: Setup) -> Result<(Site, Lab)> {
+    let guard = guard_of_new(dir)?;
     let size = setup.size;
     let mut programs = None;
     if contender == Contender::Baseline {
@@ -194,7 +202,7 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
         // The node plugin limits a filesystem's free space to that of the pools, and fio has
         // written the whole volume before the database is created on it.
         pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
-        preallocated: contender != Contender::LoopPools && !setup.hardware.has_disks(),
+        preallocated: is_preallocated(contender, setup),
         disks: setup.hardware.has_disks(),
         plain: contender == Contender::Plain,
         programs,
@@ -205,11 +213,20 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
     let lab = up?;
     let site = site?;
     setup.hardware.shape_links(&site.layout)?;
+    Ok((site, lab))
+}
+
+fn is_preallocated(contender: Contender, setup: Setup) -> bool {
+    contender != Contender::LoopPools && !setup.hardware.has_disks()
+}
+
+async fn holdfast(contender: Contender, dir: &Path, setup: Setup) -> Result<Running> {
+    let (site, lab) = start_lab(contender, dir, setup).await?;
     let request = CreateVolumeRequest {
         name: "bench".into(),
-        size_bytes: size,
+        size_bytes: setup.size,
         repl: if contender == Contender::Repl1 { 1 } else { 2 },
-        preferred_nodes: vec![1, 2],
+        preferred_nodes: if setup.remote { vec![2, 3] } else { vec![1, 2] },
         ..CreateVolumeRequest::default()
     };
     for n in (0..IDLE_VOLUMES).filter(|_| contender == Contender::Crowded) {
@@ -228,7 +245,7 @@ async fn holdfast(contender: Contender, dir: &Path, setup: Setup, guard: Guard) 
     Ok(Running {
         site,
         device: attached.device.into(),
-        socket: plan.preallocated.then_some(socket),
+        socket: is_preallocated(contender, setup).then_some(socket),
         volume: Some(Volume { lab, id, frontend: attached.frontend }),
     })
 }

@@ -16,6 +16,10 @@ const POSTGRES_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Transactions after which pgbench counts as running.
 const WARMUP_TRANSACTIONS: i64 = 100;
+/// The memory of [`Database::larger_than_memory`], of which the shared buffers take half.
+const MEMORY_BYTES: u64 = 256 << 20;
+/// The updates of [`Database::change_pages`]. Nearly each is on a page of its own.
+const UPDATES: u32 = 4000;
 /// pgbench's options for the degraded and resync rows.
 pub const BUSY: &str = "-N -c 8 -j 2";
 
@@ -39,6 +43,20 @@ impl Database {
     /// Creates a database on `device`. For a plain file, uses the filesystem that contains the
     /// file.
     pub async fn on(layout: &Layout, device: &Path) -> Result<Self> {
+        Self::create(layout, device, 10, None).await
+    }
+
+    /// Like [`Self::on`], with tables of 450 MB and less memory than that.
+    pub async fn larger_than_memory(layout: &Layout, device: &Path) -> Result<Self> {
+        Self::create(layout, device, 30, Some(MEMORY_BYTES)).await
+    }
+
+    async fn create(
+        layout: &Layout,
+        device: &Path,
+        scale: u32,
+        memory: Option<u64>,
+    ) -> Result<Self> {
         let dir = layout.dir.join("database");
         std::fs::create_dir_all(&dir)?;
         let mounted = !device.is_file();
@@ -51,10 +69,13 @@ impl Database {
         }
         let mut server = Postgres::new(layout, 1, &dir)?;
         server.init().await?;
+        if let Some(bytes) = memory {
+            server.limit_memory(bytes)?;
+        }
         server.start()?;
         server.wait_ready(POSTGRES_TIMEOUT).await?;
         let database = Self { server, dir, mounted };
-        database.pgbench("-i -q -s 10").await?;
+        database.pgbench(&format!("-i -q -s {scale}")).await?;
         database.server.connect().await?.batch_execute("CHECKPOINT").await?;
         Ok(database)
     }
@@ -74,6 +95,20 @@ impl Database {
     /// Appends to a file beside the database for `time`.
     pub fn append(&self, time: Duration) -> Result<Measurement> {
         Ok(super::direct::append(&self.dir, time)?)
+    }
+
+    /// Makes [`UPDATES`] that are not checkpointed.
+    pub async fn change_pages(&self) -> Result<()> {
+        self.server.connect().await?.batch_execute("CHECKPOINT").await?;
+        self.pgbench(&format!("-n {BUSY} -t {}", UPDATES / 8)).await.map(drop)
+    }
+
+    /// Times the checkpoint after [`Self::change_pages`], while pgbench runs.
+    pub async fn checkpoint_under_load(&self) -> Result<Measurement> {
+        let connection = self.server.connect().await?;
+        let checkpoint = async { Ok(connection.batch_execute("CHECKPOINT").await?) };
+        let Measurement { seconds, .. } = self.during(async { Ok(()) }, checkpoint).await?;
+        Ok(Measurement { operations: UPDATES.into(), seconds, tail: None })
     }
 
     /// Disconnects the second replica, and measures after it has left the ISR.
@@ -124,7 +159,7 @@ impl Database {
             done = measure => done,
             ended = self.timed(BUSY, POSTGRES_TIMEOUT) => {
                 ended?;
-                anyhow::bail!("the replica is not in sync after {POSTGRES_TIMEOUT:?}")
+                anyhow::bail!("the resync or checkpoint has not ended after {POSTGRES_TIMEOUT:?}")
             }
         }
     }

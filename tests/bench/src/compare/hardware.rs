@@ -9,6 +9,7 @@ use std::time::Duration;
 
 /// Nodes of each contender: two with a replica, and one for a quorum.
 pub const NODES: u64 = 3;
+pub const CAMPUS_ROUND_TRIP: Duration = Duration::from_millis(2);
 
 /// A hardware profile. The workload runs on node 1, which has one of the replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
@@ -47,7 +48,7 @@ impl Hardware {
     /// Whether this profile runs the workload.
     pub fn has(self, row: Row) -> bool {
         match row {
-            Row::RoundTrips => self == Self::Campus,
+            Row::RoundTrips | Row::Checkpoint | Row::Recovery => self == Self::Campus,
             Row::ColdWrite1 => self.has_disks(),
             Row::Update1 | Row::Update8 | Row::Append | Row::Commit | Row::Write1 | Row::Stream => {
                 true
@@ -61,7 +62,7 @@ impl Hardware {
     pub fn shape_links(self, layout: &Layout) -> Result<()> {
         match self {
             Self::Lan => set_links(layout, Some(1000), Duration::from_micros(300)),
-            Self::Campus => set_links(layout, None, Duration::from_millis(2)),
+            Self::Campus => set_links(layout, None, CAMPUS_ROUND_TRIP),
             Self::Local | Self::ConsumerSsd => Ok(()),
         }
     }

@@ -11,11 +11,15 @@ mod fio;
 mod hardware;
 mod page;
 mod plan;
+pub mod recovery;
+mod remote;
 mod report;
 mod results;
 mod round_trips;
 mod row;
 mod side_by_side;
+pub mod steady;
+pub mod writeback;
 
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
@@ -116,6 +120,7 @@ async fn measure(plan: &Plan) -> Results {
     side_by_side::measure(plan, &mut results).await;
     disturbances::measure(plan, &mut results).await;
     cold::measure(plan, &mut results).await;
+    remote::measure(plan, &mut results).await;
     if plan.has(Row::RoundTrips) {
         let counts = results.unless_failed(Contender::Repl2, round_trips::measure().await);
         results.add_counts(counts.unwrap_or_default());

@@ -32,6 +32,12 @@ pub enum Row {
     Resync,
     /// During a resync after the replica was only disconnected.
     CatchUp,
+    /// A checkpoint beside pgbench, with tables larger than memory, on a node without a replica. The
+    /// operations are the updates that it writes out.
+    Checkpoint,
+    /// The mount and PostgreSQL's crash recovery on a node without a replica. The operations are the
+    /// transactions that it replays.
+    Recovery,
     /// The round trips of several operations, which are counts and not rates.
     RoundTrips,
 }
@@ -58,6 +64,8 @@ impl Row {
             Self::BeforeDisconnect => "pgbench -N, before a disconnect",
             Self::Degraded => "pgbench -N, one replica down",
             Self::Resync => "pgbench -N, during a resync",
+            Self::Checkpoint => "checkpoint beside pgbench, remote",
+            Self::Recovery => "crash recovery, remote",
             Self::RoundTrips => "round trips",
             Self::CatchUp => "pgbench -N, after a reconnect",
         }

@@ -132,6 +132,8 @@ pub struct Operator {
     pub schedule: Time,
     /// When the next scheduled snapshot is due.
     pub(crate) due: Time,
+    /// Whether the failure timeout is changed at random.
+    pub changes_timeout: bool,
     /// Whether replicas are added and moved at random.
     pub moves_replicas: bool,
     /// How long a node may be down before its replicas are replaced (R27).

@@ -143,3 +143,38 @@ fn operator_on_the_down_node_is_evicted_with_its_pod() {
     ];
     check(&observed, rows);
 }
+
+#[test]
+fn dns_and_webhook_leave_a_down_node_that_has_no_volumes() {
+    use k8s::SharedService::{Dns, Webhook};
+    let mut observed = paused();
+    let controller = Some("ReplicaSet".into());
+    *the_pod(&mut observed) = PodView { service: Some(Dns), controller, ..pod("shared", &[]) };
+    let rows: &[Row] = &[
+        ("the DNS", |_| {}, "evict shared"),
+        (
+            "the taint comes first",
+            |o| o.nodes.get_mut("n1").unwrap().fenced = false,
+            "taint n1, evict shared",
+        ),
+        ("a standby instance", |o| o.here = "n3".into(), ""),
+        ("another pod", |o| the_pod(o).service = None, ""),
+        ("evicted already", |o| the_pod(o).terminating = true, ""),
+        ("opted out", |o| the_pod(o).opted_out = true, ""),
+        ("a tenant's pod with the webhook's labels", |o| the_pod(o).service = Some(Webhook), ""),
+        (
+            "the webhook",
+            |o| {
+                the_pod(o).service = Some(Webhook);
+                o.namespace = "db".into();
+            },
+            "evict shared",
+        ),
+    ];
+    check(&observed, rows);
+
+    let mut memory = Memory::default();
+    assert_eq!(shown(&decide(&observed, &mut memory, at(100))), "evict shared");
+    the_pod(&mut observed).id.uid = "a replacement that tolerates the taint".into();
+    assert_eq!(shown(&decide(&observed, &mut memory, at(101))), "");
+}

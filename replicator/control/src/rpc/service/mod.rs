@@ -354,6 +354,19 @@ impl Control for ControlService {
         Ok(Response::new(FinalizeUpgradeResponse {}))
     }
 
+    async fn set_failure_timeout(
+        &self,
+        request: Request<SetFailureTimeoutRequest>,
+    ) -> Answer<SetFailureTimeoutResponse> {
+        let seconds = request.get_ref().seconds;
+        match seconds {
+            0 => audit::about(&request, "the", "default"),
+            _ => audit::about(&request, "a timeout of", format_args!("{seconds} s")),
+        }
+        self.change_failure_timeout(seconds).await?;
+        Ok(Response::new(SetFailureTimeoutResponse {}))
+    }
+
     async fn add_node(&self, request: Request<AddNodeRequest>) -> Answer<AddNodeResponse> {
         audit::about(&request, "node", request.get_ref().node);
         self.add(&Caller::of(&request)?, request.into_inner()).await?;

@@ -4,14 +4,14 @@ use super::{ControlService, validate};
 use crate::access::Caller;
 use crate::convert;
 use crate::leader::{change_membership, transfer_leadership};
-use crate::status::{CommandError, denied};
+use crate::status::{CommandError, denied, invalid};
 use client::api;
 use core::time::Duration;
 use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State};
 use policy::authorization::{is_member, nodes_are_administrators};
 use runtime::timeout;
 use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, NodeId};
+use types::{EngineInstance, Epoch, ErrorCode, FailureTimeout, NodeId};
 
 /// How long one command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -76,6 +76,9 @@ impl ControlService {
             lineage: lineage.0.into_iter().collect(),
             applied: state.applied,
             version: state.version.0,
+            failure_timeout_seconds: state
+                .failure_timeout
+                .map_or(node.config.timeouts.node.as_secs() as u32, |timeout| timeout.0),
             nodes: nodes.values().map(member).collect(),
             volume_count: state.volume_count() as u64,
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
@@ -248,6 +251,23 @@ impl ControlService {
         if !request.dry_run {
             self.0.node.proposer.decide(command, COMMAND_TIMEOUT).await?;
         }
+        Ok(())
+    }
+
+    /// With 0 `seconds`, the nodes' own setting applies again.
+    pub(super) async fn change_failure_timeout(&self, seconds: u32) -> Result<(), Status> {
+        self.leader_state().await?;
+        let longest = self.0.node.config.timeouts.longest_node_timeout().as_secs();
+        if u64::from(seconds) > longest {
+            let accepted = format!("1 to {longest}, or I/O would time out before a node is down");
+            return Err(invalid("seconds", seconds, &accepted));
+        }
+        let timeout = (seconds > 0).then_some(FailureTimeout(seconds));
+        self.0
+            .node
+            .proposer
+            .propose(Command::SetFailureTimeout { timeout }, COMMAND_TIMEOUT)
+            .await?;
         Ok(())
     }
 

@@ -207,3 +207,18 @@ fn leadership_can_be_handed_over() {
     assert_eq!(cluster.leader(), Some(3));
     cluster.must(3, register(1));
 }
+
+#[test]
+fn new_leader_knows_how_long_the_old_one_has_been_silent() {
+    let mut cluster = Cluster::new(3, 0);
+    let old = cluster.elect();
+    cluster.tick(50);
+    cluster.cut.insert(old);
+    let new = cluster.elect();
+    let predecessor = cluster.driver(new).status().predecessor.unwrap();
+    assert_eq!(predecessor.node.0, old);
+    let election = core::time::Duration::from_secs(1)..core::time::Duration::from_secs(4);
+    assert!(election.contains(&predecessor.silence), "{predecessor:?}");
+    cluster.tick(5);
+    assert_eq!(cluster.driver(new).status().predecessor, Some(predecessor));
+}

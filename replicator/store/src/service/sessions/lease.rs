@@ -7,6 +7,7 @@
 //! resync target. The lease is then valid as soon as the replica joins the ISR. Waiting for an
 //! unused lease delays a seal by at most [`types::LEASE`].
 
+use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, Instant, LEASE, Process};
 
@@ -47,8 +48,9 @@ impl Lease {
         Self { until: now.after(LEASE), owner }
     }
 
-    pub(super) fn renew(&mut self, owner: &LeaseOwner, now: Instant) {
-        *self = Self { until: now.after(LEASE), owner: Some(*owner) };
+    /// A short lease does not end a longer one, on which the engine may still rely.
+    pub(super) fn renew(&mut self, owner: &LeaseOwner, length: Duration, now: Instant) {
+        *self = Self { until: self.until.max(now.after(length)), owner: Some(*owner) };
     }
 
     /// Ends the lease if `owner` owns it.

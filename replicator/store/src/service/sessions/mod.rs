@@ -23,10 +23,11 @@ mod lease;
 mod ownership;
 mod repairs;
 
+use core::time::Duration;
 use std::collections::BTreeMap;
 
 use types::plant::{Bug, planted};
-use types::{EngineInstance, Epoch, Instant};
+use types::{EngineInstance, Epoch, Instant, LEASE};
 use wire::{Hello, Reply, Request, Role, SealInfo, WireError};
 
 use self::admission::Phase;
@@ -59,6 +60,8 @@ struct Session {
     engine: LeaseOwner,
     role: Role,
     phase: Phase,
+    /// The length of the lease that each reply grants.
+    lease: Duration,
     /// Requests not yet answered.
     ops: u32,
 }
@@ -71,7 +74,7 @@ impl Session {
     /// Builds a reply, and renews the replica's `lease` (R8).
     fn reply(&self, lease: &mut Lease, now: Instant, seq: u64, reply: Reply) -> Output {
         if self.holds_lease() {
-            lease.renew(&self.engine, now);
+            lease.renew(&self.engine, self.lease, now);
         }
         Output::Reply { session: self.id, seq, reply }
     }
@@ -149,7 +152,8 @@ impl Sessions {
             Ok(replica) => {
                 let Hello { epoch, instance, process, role, .. } = *hello;
                 let engine = LeaseOwner { epoch, instance, process };
-                let session = Session { id, replica, engine, role, phase: Phase::Open, ops: 0 };
+                let session =
+                    Session { id, replica, engine, role, phase: Phase::Open, lease: LEASE, ops: 0 };
                 self.open.insert(id, session);
                 self.replicas.entry(replica).or_default();
             }
@@ -174,6 +178,13 @@ impl Sessions {
         }
         let LeaseOwner { epoch, instance, .. } = *engine;
         Some(Caller { session: id, seq, replica, epoch, instance, role })
+    }
+
+    /// Sets the length of the leases that the caller's session gets from now on (R8).
+    pub(super) fn set_lease(&mut self, caller: &Caller, length: Duration) {
+        if let Some(session) = self.open.get_mut(&caller.session) {
+            session.lease = length.min(LEASE);
+        }
     }
 
     /// Replies to a request immediately.

@@ -26,7 +26,10 @@ fn damaged_in(reply: Reply) -> Vec<usize> {
 }
 
 fn suspect(node: &mut Node, session: SessionId) -> Option<u32> {
-    let Reply::Pong { suspect, .. } = node.ask(session, Request::Ping) else { panic!("no pong") };
+    let Reply::Pong { suspect, .. } = node.ask(session, Request::Ping { lease: types::LEASE })
+    else {
+        panic!("no pong")
+    };
     suspect
 }
 

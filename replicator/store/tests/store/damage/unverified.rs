@@ -120,7 +120,7 @@ fn the_mark_of_a_crash_is_remembered_until_a_block_changes_without_a_checksum() 
         (both, Request::MarkLost { offset: 0, era }, none),
         (both, Request::Revert { snapshot: id(1), era }, none),
         // It was the target of a resync.
-        (only_other, Request::Ping, none),
+        (only_other, Request::Ping { lease: types::LEASE }, none),
     ];
     for (before_crash, afterwards, expected) in table {
         let mut node = Node::new(16 * MIB);

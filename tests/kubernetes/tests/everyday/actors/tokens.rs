@@ -166,6 +166,7 @@ fn controller_and_cluster(stage: &mut Stage) {
     let operator = any_pod(stage, &stage.namespace.name, "name=operator");
     let daemon = any_pod(stage, SYSTEM, "component=node");
     let ca = any_pod(stage, SYSTEM, "component=ca");
+    let web = any_pod(stage, SYSTEM, "component=web");
     let mut actor = Actor::account(stage, "holdfast-controller");
     actor.read_key(Rbac);
     let attempt =
@@ -198,6 +199,7 @@ fn controller_and_cluster(stage: &mut Stage) {
         let attempt = "delete a pod that has a claim, or that could be an operator";
         actor.write(attempt, Allowed, &format!("delete {pod}"));
     }
+    actor.write("delete a pod of `holdfast-web`", Allowed, &format!("delete {web}"));
     for pod in ["pod/stateless", &daemon, &ca] {
         let refused = Policy("holdfast-pod-deletion", "has no claim");
         actor.write(

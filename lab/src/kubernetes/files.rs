@@ -10,7 +10,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 /// Embedded in the program, so that it runs without a source tree.
-const SCRIPTS: [(&str, &str); 14] = [
+const SCRIPTS: [(&str, &str); 17] = [
     ("tools", include_str!("../../../scripts/tools")),
     ("tools.lock", include_str!("../../../scripts/tools.lock")),
     ("go", include_str!("../../../scripts/go")),
@@ -24,6 +24,9 @@ const SCRIPTS: [(&str, &str); 14] = [
         include_str!("../../../deploy/images/sidecars/snapshot-verifier/main.go"),
     ),
     ("sidecars/go.sum", include_str!("../../../deploy/images/sidecars/go.sum")),
+    ("coredns/go.mod", include_str!("../../coredns/go.mod")),
+    ("coredns/go.sum", include_str!("../../coredns/go.sum")),
+    ("coredns/main.go", include_str!("../../coredns/main.go")),
     ("functions", include_str!("../../../deploy/images/functions")),
     ("build", include_str!("../../../deploy/images/build")),
     ("cluster", include_str!("../../../deploy/images/cluster")),
@@ -50,6 +53,7 @@ fn executable(path: &Path, text: &str) -> Result<()> {
 
 pub(super) fn write_scripts(dir: &Path) -> Result<()> {
     fs::create_dir_all(dir.join("scripts/sidecars/snapshot-verifier"))?;
+    fs::create_dir_all(dir.join("scripts/coredns"))?;
     SCRIPTS.iter().try_for_each(|(name, text)| executable(&script(dir, name), text))
 }
 

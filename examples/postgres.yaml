@@ -24,6 +24,8 @@ spec:
       containers:
       - name: postgres
         image: postgres:18
+        # Both shorten the recovery after a failover (PostgreSQL 15 or later).
+        args: [-c, recovery_init_sync_method=syncfs, -c, recovery_prefetch=off]
         env:
         - {name: POSTGRES_PASSWORD, valueFrom: {secretKeyRef: {name: pg, key: password}}}
         # Without a Secret, for a lab: - {name: POSTGRES_HOST_AUTH_METHOD, value: trust}

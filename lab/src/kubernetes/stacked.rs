@@ -60,9 +60,11 @@ fn etcd_flags(cluster: &Cluster, node: u64) -> String {
 }
 
 /// Labels the nodes as kubeadm does, starts CoreDNS, and waits until it is ready.
-pub(super) fn finish(cluster: &Cluster) -> Result<()> {
+pub(super) fn finish(cluster: &Cluster, tuning: Tuning) -> Result<()> {
     cluster.kubectl(&["label", "nodes", "--all", "node-role.kubernetes.io/control-plane="])?;
     cluster.apply(include_str!("coredns.yaml"))?;
+    let pods = format!("--replicas={}", tuning.dns_pods());
+    cluster.kubectl(&["scale", "-n", "kube-system", "deployment/coredns", &pods])?;
     cluster.wait_for(&[
         "rollout",
         "status",

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Tuning {
     /// The defaults of Kubernetes and etcd, as kubeadm and Talos have them.
     Defaults,
-    /// The flags that `holdfast status` advises.
+    /// What `holdfast status` advises: shorter Leases, and two DNS pods.
     Advised,
     /// The defaults, but with the election timeout of 5 s that k3s gives etcd.
     K3s,
@@ -23,6 +23,10 @@ impl Tuning {
             Self::Advised => as_arguments(&ETCD_FLAGS),
             Self::K3s => "--heartbeat-interval=500 --election-timeout=5000".to_owned(),
         }
+    }
+
+    pub(super) fn dns_pods(self) -> u32 {
+        if self == Self::Advised { 2 } else { 1 }
     }
 
     pub(super) fn lease_flags(self) -> String {

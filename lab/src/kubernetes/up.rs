@@ -114,10 +114,10 @@ impl Cluster {
             }
             cluster.boot(node)?;
         }
-        if cluster.stacked.is_some() {
+        if let Some(tuning) = cluster.stacked {
             cluster.wait_for(&["get", "serviceaccount", "default"])?;
             objects::prepare(&cluster)?;
-            stacked::finish(&cluster)?;
+            stacked::finish(&cluster, tuning)?;
         }
         if bare {
             objects::prepare(&cluster)?;

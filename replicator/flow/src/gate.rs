@@ -22,7 +22,7 @@ const MIN_COST: u64 = 16 << 10;
 /// If no large request is answered for this long, each link may have one beyond the limit. Writes
 /// that wait for space, or reads of a bad sector, then do not block the other volumes.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// A link's reads count as interactive once it has done no bulk work for this long.
+/// A link's reads count as interactive once it has read nothing in bulk for this long.
 const BULK_MEMORY: Duration = Duration::from_secs(1);
 
 /// A request on its way to a store.
@@ -57,7 +57,8 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Whether it completes a commit or a small read of an application that does no bulk work.
+    /// Whether it completes a commit of an application that does no bulk work, or a small read of one that
+    /// reads nothing in bulk.
     #[must_use]
     pub fn is_interactive(&self) -> bool {
         self.interaction.is_some()
@@ -104,6 +105,7 @@ struct Link {
     /// The latency of the slowest write in the small lane since the last flush.
     slowest_write: Option<Duration>,
     last_bulk: Option<Instant>,
+    last_bulk_read: Option<Instant>,
     last_flush: Instant,
 }
 
@@ -173,12 +175,16 @@ impl Link {
         took: Duration,
     ) -> Option<(Interaction, Duration)> {
         match (label.class, label.kind) {
+            (Class::Queued(Lane::Bulk), Kind::Read) => {
+                self.last_bulk = Some(now);
+                self.last_bulk_read = Some(now);
+            }
             (Class::Queued(Lane::Bulk), _) => self.last_bulk = Some(now),
             (Class::Queued(Lane::Small), Kind::Write) => {
                 self.slowest_write = self.slowest_write.max(Some(took));
             }
             (Class::Queued(Lane::Small), _) => {
-                let calm = self.last_bulk.is_none_or(|at| now.since(at) > BULK_MEMORY);
+                let calm = self.last_bulk_read.is_none_or(|at| now.since(at) > BULK_MEMORY);
                 return calm.then_some((Interaction::Read, took));
             }
             (_, Kind::Flush) => {

@@ -213,7 +213,20 @@ pub async fn start_lab(contender: Contender, dir: &Path, setup: Setup) -> Result
     let lab = up?;
     let site = site?;
     setup.hardware.shape_links(&site.layout)?;
+    reset_next_loop_device()?;
     Ok((site, lab))
+}
+
+/// Gives the loop device that the volume will get the settings of a new one. Release 0.4.0 would otherwise
+/// run with those of an earlier lab, which was killed before it could restore them.
+fn reset_next_loop_device() -> Result<()> {
+    let device = run("losetup", &["--find"])?;
+    let queue =
+        Path::new("/sys/block").join(device.trim().trim_start_matches("/dev/")).join("queue");
+    fs::write(queue.join("read_ahead_kb"), "128")?;
+    // -1 selects the default. Not every kernel has this setting.
+    let _ = fs::write(queue.join("wbt_lat_usec"), "-1");
+    Ok(())
 }
 
 fn is_preallocated(contender: Contender, setup: Setup) -> bool {

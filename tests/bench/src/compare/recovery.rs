@@ -111,7 +111,7 @@ pub async fn measure(
 ) -> Result<Recovery> {
     let (_site, lab) =
         contender::start_lab(contender, dir, Setup::new(VOLUME_BYTES, Hardware::Local)).await?;
-    let kubelet = Kubelet::new(&lab.layout, 1);
+    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let claim = Claim {
         name: "bench".into(),
         size: VOLUME_BYTES,

@@ -37,7 +37,7 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     let (_site, lab) = contender::start_lab(Contender::Repl2, &arguments.dir, setup).await?;
     let cluster = lab.client(1)?;
     cluster.set_failure_timeout(Some(FailureTimeout(arguments.failure_timeout))).await?;
-    let kubelet = Kubelet::new(&lab.layout, 1);
+    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
     let claim = Claim {
         name: "bench".into(),
         size: VOLUME_BYTES,

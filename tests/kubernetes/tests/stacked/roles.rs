@@ -1,7 +1,7 @@
 //! What a node can hold besides a database.
 
-use kubernetes::KUBECTL_TIMEOUT;
 use kubernetes::fixture::Fixture;
+use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 
 const DNS_PODS: [&str; 4] = ["-n", "kube-system", "-l", "k8s-app=kube-dns"];
 
@@ -41,17 +41,19 @@ pub fn dns_nodes(cluster: &Fixture) -> Vec<String> {
     staying.filter_map(|pod| Some(pod["spec"]["nodeName"].as_str()?.to_owned())).collect()
 }
 
+/// Moves one DNS pod to `node`, unless it has one.
 fn move_dns(cluster: &Fixture, node: &str) {
-    if dns_nodes(cluster) == [node] {
+    let has_dns = || dns_nodes(cluster).iter().any(|other| other == node);
+    if has_dns() {
         return;
     }
     let mut cordons = cluster.cordons();
     for other in cluster.nodes().unwrap().iter().filter(|other| *other != node) {
         cordons.add(other).unwrap();
     }
-    let rollout = ["rollout", "-n", "kube-system"];
-    cluster.kubectl(&[&rollout[..], &["restart", "deployment/coredns"]].concat()).unwrap();
-    let wait = ["status", "deployment/coredns", KUBECTL_TIMEOUT];
-    cluster.kubectl(&[&rollout[..], &wait].concat()).unwrap();
-    assert_eq!(dns_nodes(cluster), [node]);
+    let source = format!("--field-selector=spec.nodeName={}", dns_nodes(cluster)[0]);
+    cluster.kubectl(&[&["delete", "pods", &source][..], &DNS_PODS].concat()).unwrap();
+    poll(TIMEOUT, || has_dns().then_some(())).expect("the new DNS pod is not scheduled");
+    let wait = ["rollout", "status", "-n", "kube-system", "deployment/coredns", KUBECTL_TIMEOUT];
+    cluster.kubectl(&wait).unwrap();
 }

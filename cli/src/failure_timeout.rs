@@ -11,7 +11,7 @@ use types::FailureTimeout;
 pub struct Arguments {
     /// The new timeout: a number of seconds, `fast` for 1 s, or `default` for the nodes' own setting.
     #[arg(value_name = "SECONDS|fast|default", value_parser = parse)]
-    timeout: Option<Setting>,
+    setting: Option<Setting>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ fn parse(text: &str) -> Result<Setting, &'static str> {
 /// Changes the timeout if the arguments have one, and prints the one that applies.
 pub async fn run(target: &Target, arguments: Arguments, output: Output) -> Result<()> {
     let client = target.client();
-    match arguments.timeout {
+    match arguments.setting {
         Some(Setting::OfTheCluster(timeout)) => client.set_failure_timeout(Some(timeout)).await?,
         Some(Setting::OfTheNodes) => client.set_failure_timeout(None).await?,
         None => {}

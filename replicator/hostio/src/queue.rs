@@ -23,21 +23,22 @@ enum Wanted {
     LargeRequests,
 }
 
-/// In the order in which they are set and restored. Changing the scheduler resets the next two.
+/// In the order in which they are set and restored. Changing the scheduler resets the next two, and changing a
+/// limit can reset the read-ahead.
 const SETTINGS: [(&str, Wanted); 9] = [
     // A volume gains nothing from sorted requests.
     ("scheduler", Wanted::Is("none")),
     ("nr_requests", Wanted::Like("mq/0/nr_tags")),
     // Throttling allows only one buffered write in flight while reads take over 2 ms.
     ("wbt_lat_usec", Wanted::Is("0")),
-    // Recovery reads its log sequentially, and each window costs a round trip.
-    ("read_ahead_kb", Wanted::Is("2048")),
     ("max_sectors_kb", Wanted::LargeRequests),
     ("discard_max_bytes", Wanted::Like("queue/discard_max_hw_bytes")),
     ("nomerges", Wanted::Is("0")),
     ("rotational", Wanted::Is("0")),
     // Monitoring reads the device's counters.
     ("iostats", Wanted::Is("1")),
+    // Recovery reads its log sequentially, and each window costs a round trip.
+    ("read_ahead_kb", Wanted::Is("2048")),
 ];
 
 /// By the name of a setting, the value that it had before [`Queue::configure`] changed it.
@@ -152,6 +153,8 @@ mod tests {
         file.as_file().set_len(1 << 20).unwrap();
         let device = LoopDevice::attach(file.path(), 512).unwrap();
         let queue = Queue::of(device.path());
+        queue.change(WRITE_CACHE, "write through");
+        queue.enable_flushes().unwrap();
         let pristine = queue.configure();
         let configured = all(&queue);
         assert_eq!(queue.configure(), Originals::new());
@@ -160,15 +163,13 @@ mod tests {
             ("scheduler", "mq-deadline"),
             ("nr_requests", "16"),
             ("wbt_lat_usec", "75000"),
-            ("read_ahead_kb", "0"),
             ("discard_max_bytes", "0"),
             ("nomerges", "2"),
+            ("read_ahead_kb", "0"),
         ] {
             queue.change(name, value);
         }
-        queue.change(WRITE_CACHE, "write through");
         let left_behind = all(&queue);
-        queue.enable_flushes().unwrap();
         let originals = queue.configure();
         let reconfigured = all(&queue);
         queue.restore(&originals);

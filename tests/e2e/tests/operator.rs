@@ -70,6 +70,9 @@ async fn hung_node_is_diagnosed_live_and_from_a_redacted_archive() {
     expect_output(&lab, "status", 0, &["healthy: 3 of 3 nodes up, 1 volume", "16 MiB"]).await;
     expect_output(&lab, "why db", 0, &["no problems found"]).await;
     expect_output(&lab, "why bd", 1, &["is not a node"]).await;
+    expect_output(&lab, "cluster failure-timeout 8", 0, &["down after 8 s"]).await;
+    expect_output(&lab, "cluster failure-timeout 9000", 1, &["9000", "1 to "]).await;
+    expect_output(&lab, "cluster failure-timeout default", 0, &["down after"]).await;
 
     // Plant secrets in a node's log, events and state. The node's real key must not leak either.
     let message = "beside it password=planted-1 postgres://shop:planted-2@db".to_owned();

@@ -103,8 +103,7 @@ fn a_read_overtakes_the_writeback_of_its_own_volume() {
     let write = Request::Write { offset: 0, data, crc: 0, era: Era(1) };
     push(gate, 1, vec![write; 200].into_iter().chain([SMALL]));
     assert!(passing(gate, 0).contains(&(1, 201)));
-    passing(gate, 200);
-    assert!(!gate.answered(Instant(0), 1, 200).unwrap().is_interactive());
+    assert!(!gate.answered(Instant(0), 1, 9).unwrap().is_interactive());
     assert!(gate.answered(Instant(0), 1, 201).unwrap().is_interactive());
 }
 

@@ -17,6 +17,7 @@ const VOLUME_BYTES: u64 = 1 << 30;
 const PAGES: u64 = 2048;
 const PAGE: [u8; 8192] = [1; 8192];
 const STRIDE: u64 = 64 << 10;
+const WARM_UP: Duration = Duration::from_secs(8);
 const ROUNDS: usize = 5;
 
 #[derive(clap::Args)]
@@ -34,9 +35,12 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     let setup = Setup { remote: true, ..Setup::new(VOLUME_BYTES, Hardware::Local) };
     let running = contender::start(Contender::Repl2, &arguments.dir, setup).await?;
     let device = running.device.as_path();
-    // Overwrites are measured, and not first writes.
-    write_back(device)?;
     set_links(&running.site.layout, None, Duration::from_micros(arguments.round_trip))?;
+    // Overwrites are measured, and not first writes. Flow control also has to learn the longer round trip.
+    let begun = Instant::now();
+    while begun.elapsed() < WARM_UP {
+        beside_reader(device, || write_back(device))?;
+    }
     println!(
         "| fdatasync alone | beside a reader | read alone | beside the fdatasync: mean | p99 |"
     );

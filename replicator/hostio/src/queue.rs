@@ -25,14 +25,13 @@ enum Wanted {
 
 /// In the order in which they are set and restored. Changing the scheduler resets the next two, and changing a
 /// limit can reset the read-ahead.
-const SETTINGS: [(&str, Wanted); 9] = [
+const SETTINGS: [(&str, Wanted); 8] = [
     // A volume gains nothing from sorted requests.
     ("scheduler", Wanted::Is("none")),
     ("nr_requests", Wanted::Like("mq/0/nr_tags")),
     // Throttling allows only one buffered write in flight while reads take over 2 ms.
     ("wbt_lat_usec", Wanted::Is("0")),
     ("max_sectors_kb", Wanted::LargeRequests),
-    ("discard_max_bytes", Wanted::Like("queue/discard_max_hw_bytes")),
     ("nomerges", Wanted::Is("0")),
     ("rotational", Wanted::Is("0")),
     // Monitoring reads the device's counters.
@@ -163,7 +162,6 @@ mod tests {
             ("scheduler", "mq-deadline"),
             ("nr_requests", "16"),
             ("wbt_lat_usec", "75000"),
-            ("discard_max_bytes", "0"),
             ("nomerges", "2"),
             ("read_ahead_kb", "0"),
         ] {

@@ -57,8 +57,8 @@ pub(crate) struct Family<'s> {
 }
 
 impl<'s> Family<'s> {
-    /// Finds the relatives in the pool of the in-sync replica that shares the most, except for the
-    /// `unreliable` ones.
+    /// Finds the relatives in the pools of the in-sync replicas, except for the `unreliable` ones. A relative
+    /// that has just been moved is no longer in all of them.
     pub(crate) fn of(
         state: &'s State,
         pools: &'s Pools,
@@ -66,28 +66,30 @@ impl<'s> Family<'s> {
         unreliable: &BTreeSet<VolumeId>,
     ) -> Self {
         let mut family = Self { state, pools, volume, relatives: Vec::new() };
-        let reported = in_sync(state, volume).filter_map(|replica| {
-            let pool = capacity::usage(pools, replica.location())?;
-            Some((replica.replica, pool, *pool.shares.replicas.get(&replica.replica)?))
-        });
-        let best = reported.max_by_key(|(_, _, share)| share.most);
-        let Some((own, pool, share)) = best else { return family };
         // Before that version, nothing would verify the blocks of a seed (R37).
         if state.version < ClusterVersion::LAST_COPY {
             return family;
         }
-
-        let threshold = pool.allocated.get(&own).map_or(0, |bytes| bytes / NEGLIGIBLE);
-        for (replica, other) in &pool.shares.replicas {
-            if other.family == share.family
-                && let Some((relative, _)) = state.replica(*replica)
-                && relative.volume != volume.volume
-                && !unreliable.contains(&relative.volume)
-                && let Some((seed, likely)) = family.seed_from(relative, share, *other)
-                && likely > threshold
-            {
-                let certain = pool.shares.at_least(share, *other);
-                family.relatives.push(Relative { volume: relative, seed, likely, certain });
+        let mut reported = Vec::from_iter(in_sync(state, volume).filter_map(|replica| {
+            let pool = capacity::usage(pools, replica.location())?;
+            Some((replica.replica, pool, *pool.shares.replicas.get(&replica.replica)?))
+        }));
+        // The pool that shares the most comes first, and its figures are kept.
+        reported.sort_by_key(|(_, _, share)| share.most);
+        let mut found = BTreeSet::from([volume.volume]);
+        for (own, pool, share) in reported.into_iter().rev() {
+            let threshold = pool.allocated.get(&own).map_or(0, |bytes| bytes / NEGLIGIBLE);
+            for (replica, other) in &pool.shares.replicas {
+                if other.family == share.family
+                    && let Some((relative, _)) = state.replica(*replica)
+                    && !unreliable.contains(&relative.volume)
+                    && let Some((seed, likely)) = family.seed_from(relative, share, *other)
+                    && likely > threshold
+                    && found.insert(relative.volume)
+                {
+                    let certain = pool.shares.at_least(share, *other);
+                    family.relatives.push(Relative { volume: relative, seed, likely, certain });
+                }
             }
         }
         family

@@ -418,3 +418,17 @@ fn rebalancing_moves_no_replica_whose_data_would_stay() {
     }
     assert_eq!(moves(separate), 1);
 }
+
+#[test]
+fn relative_that_has_left_one_pool_is_found_in_the_other() {
+    let world = World::new(&[1, 2]);
+    let state = &world.cluster.state;
+    let [moved, follower] = [1, 2].map(|number| &state.volumes[&VolumeId(Uuid::from_u128(number))]);
+    for replica in moved.replicas.values() {
+        let mut pools = world.pools();
+        let pool = pools.get_mut(&replica.node).unwrap().get_mut(&replica.pool).unwrap();
+        pool.shares.replicas.remove(&replica.replica);
+        let family = Family::of(state, &pools, follower, &BTreeSet::new());
+        assert_eq!(family.len() as u128, VOLUMES - 1, "it has left node {}", replica.node);
+    }
+}

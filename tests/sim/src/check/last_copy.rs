@@ -173,7 +173,7 @@ impl World {
             let is_scrubbed = self.checks.volume(place.volume).is_some();
             if is_scrubbed
                 && !watched.intact.is_disjoint(&record.isr)
-                && !watched.intact.is_superset(&record.isr)
+                && !self.is_on_all_in_sync(record, *place, watched)
             {
                 return self.violation(format!(
                     "last copy: {place:?} was not repaired from {:?}",
@@ -181,6 +181,14 @@ impl World {
                 ));
             }
         }
+    }
+
+    /// A replica whose disk was once swapped is never listed as intact, but it must be repaired too.
+    fn is_on_all_in_sync(&self, record: &Volume, place: Place, watched: &Watched) -> bool {
+        let unlisted = record.isr.difference(&watched.intact);
+        unlisted
+            .filter_map(|id| record.replicas.get(id))
+            .all(|replica| self.readable_copy(replica, place).flatten() == Some(&watched.content))
     }
 
     /// Called when the engine on node `n` is to accept the loss of the block at `offset`. It writes zeros

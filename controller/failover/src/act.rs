@@ -89,7 +89,7 @@ impl Failover {
             cluster: cluster.with_deadline(CLUSTER_TIMEOUT),
             namespace: settings.namespace.clone().unwrap_or_default(),
             mirror: Mirror::default(),
-            watches: Watches::start(kubernetes, settings.node_name.clone()).with_pods(),
+            watches: Watches::with_pods(kubernetes, settings.node_name.clone()),
             memory: Memory::new(settings.gone_after),
             started: Instant::now(),
             outage: None,

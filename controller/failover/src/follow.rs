@@ -15,7 +15,7 @@ use tokio::time::Instant;
 /// Keeps `seen` current with `cluster` and with Kubernetes. `here` is the name of this node. Never returns.
 pub async fn follow(cluster: Client, here: String, seen: watch::Sender<Published>) {
     let cluster = cluster.with_deadline(CLUSTER_TIMEOUT);
-    let mut watches = Watches::start(seen.borrow().kubernetes.clone(), here);
+    let mut watches = Watches::without_pods(seen.borrow().kubernetes.clone(), here);
     let mut wakeups = Wakeups::start(cluster.clone());
     let mut mirror = Mirror::default();
     let mut is_outage_logged = false;

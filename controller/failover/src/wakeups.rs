@@ -21,7 +21,7 @@ struct Counts {
 /// The stream is closed when this is dropped.
 pub struct Wakeups {
     counts: watch::Receiver<Counts>,
-    /// The counts when the last observation began.
+    /// The counts when the last observation began or the last wait ended, whichever was later.
     observed: Counts,
     _stream: JoinSet<()>,
 }

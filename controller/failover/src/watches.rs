@@ -27,7 +27,16 @@ pub struct Watches {
 
 impl Watches {
     /// Watches nodes and volumes. `here` is the name of this node.
-    pub fn start(kubernetes: Kubernetes, here: String) -> Self {
+    pub fn without_pods(kubernetes: Kubernetes, here: String) -> Self {
+        Self::start(kubernetes, here, None)
+    }
+
+    /// Also watches the pods of all nodes.
+    pub fn with_pods(kubernetes: Kubernetes, here: String) -> Self {
+        Self::start(kubernetes, here, Some(Cache::default()))
+    }
+
+    fn start(kubernetes: Kubernetes, here: String, pods: Option<Cache<PodView>>) -> Self {
         let mut watches = Self {
             here,
             servers: ApiServers::start(kubernetes),
@@ -36,18 +45,11 @@ impl Watches {
             claims: Cache::default(),
             index: Arc::default(),
             indexed_version: 0,
-            pods: None,
+            pods,
             tasks: JoinSet::new(),
         };
         watches.restart();
         watches
-    }
-
-    /// Also watches the pods of all nodes.
-    pub fn with_pods(mut self) -> Self {
-        self.pods = Some(Cache::default());
-        self.restart();
-        self
     }
 
     /// The client of the API server that the watches use.

@@ -5,6 +5,8 @@ use crate::TIMEOUT;
 use crate::fixture::{Fixture, Namespace};
 use anyhow::{Context as _, Result, ensure};
 use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 /// For each row, logs `sent`, commits, and logs `ack` with both times or `fail` with the reason. A
@@ -67,6 +69,14 @@ pub struct Row {
     pub sent: f64,
     /// When its acknowledgement arrived, in seconds since 1970.
     pub at: f64,
+}
+
+impl Row {
+    /// Reads a line `ack N SENT AT` of the client's log.
+    fn parse(line: &str) -> Option<Self> {
+        let ["ack", n, sent, at] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+        Some(Self { n: n.parse().ok()?, sent: sent.parse().ok()?, at: at.parse().ok()? })
+    }
 }
 
 /// The contents of the client's log.
@@ -158,13 +168,11 @@ impl<'a> Ledger<'a> {
         let text = self.log()?;
         let mut record = Record::default();
         for line in text.lines() {
-            match line.split(' ').collect::<Vec<_>>()[..] {
-                ["sent", n] => drop(record.sent.insert(n.parse()?)),
-                ["ack", n, sent, at] => {
-                    let row = Row { n: n.parse()?, sent: sent.parse()?, at: at.parse()? };
-                    record.acknowledged.push(row);
-                }
-                _ => {}
+            if let Some(n) = line.strip_prefix("sent ") {
+                record.sent.insert(n.parse()?);
+            } else if line.starts_with("ack ") {
+                let row = Row::parse(line).with_context(|| format!("a malformed line: {line}"))?;
+                record.acknowledged.push(row);
             }
         }
         Ok(record)
@@ -191,11 +199,31 @@ impl<'a> Ledger<'a> {
     /// # Errors
     /// If there is none in time.
     pub fn after(&self, time: f64, timeout: Duration) -> Result<f64> {
-        let found = crate::poll(timeout, || {
-            let record = self.record().ok()?;
-            record.acknowledged.into_iter().find(|row| row.sent > time).map(|row| row.at)
-        });
-        found.with_context(|| format!("no row was acknowledged within {timeout:?}"))
+        let found = crate::poll(timeout, || self.follow_until_row_after(time));
+        found
+            .map(|row| row.at)
+            .with_context(|| format!("no row was acknowledged within {timeout:?}"))
+    }
+
+    /// Follows the log for a few seconds. Starting kubectl again and again would take the CPU from
+    /// the failover that is being timed.
+    fn follow_until_row_after(&self, time: f64) -> Option<Row> {
+        let mut kubectl = Command::new(self.cluster.program());
+        kubectl.args([
+            "logs",
+            "-n",
+            self.namespace,
+            &self.name,
+            "--follow",
+            "--request-timeout=10s",
+        ]);
+        kubectl.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
+        let mut child = kubectl.spawn().ok()?;
+        let lines = BufReader::new(child.stdout.take()?).lines().map_while(Result::ok);
+        let found = lines.filter_map(|line| Row::parse(&line)).find(|row| row.sent > time);
+        let _ = child.kill();
+        let _ = child.wait();
+        found
     }
 
     /// Checks that the table has every acknowledged row and no row that was never sent.

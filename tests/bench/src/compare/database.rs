@@ -4,7 +4,7 @@ use super::contender::Volume;
 use super::row::{Measurement, Row};
 use anyhow::{Context as _, Result, ensure};
 use client::api::ReplicaRole;
-use lab::exec::{run, run_async};
+use lab::exec::run;
 use lab::layout::Layout;
 use lab::postgres::Postgres;
 use lab::process::wait_until;
@@ -19,7 +19,7 @@ const WARMUP_TRANSACTIONS: i64 = 100;
 /// The memory of [`Database::larger_than_memory`], of which the shared buffers take half.
 const MEMORY_BYTES: u64 = 256 << 20;
 /// The updates of [`Database::change_pages`]. Nearly each is on a page of its own.
-const UPDATES: u32 = 4000;
+pub const UPDATES: u32 = 4000;
 /// pgbench's options for the degraded and resync rows.
 pub const BUSY: &str = "-N -c 8 -j 2";
 
@@ -103,12 +103,11 @@ impl Database {
         self.pgbench(&format!("-n {BUSY} -t {}", UPDATES / 8)).await.map(drop)
     }
 
-    /// Times the checkpoint after [`Self::change_pages`], while pgbench runs.
+    /// Counts the transactions of pgbench during the checkpoint after [`Self::change_pages`].
     pub async fn checkpoint_under_load(&self) -> Result<Measurement> {
         let connection = self.server.connect().await?;
         let checkpoint = async { Ok(connection.batch_execute("CHECKPOINT").await?) };
-        let Measurement { seconds, .. } = self.during(async { Ok(()) }, checkpoint).await?;
-        Ok(Measurement { operations: UPDATES.into(), seconds, tail: None })
+        self.during(async { Ok(()) }, checkpoint).await
     }
 
     /// Disconnects the second replica, and measures after it has left the ISR.
@@ -178,9 +177,7 @@ impl Database {
     }
 
     async fn pgbench(&self, options: &str) -> Result<String> {
-        let mut pgbench = self.server.local_tool("pgbench");
-        pgbench.args(options.split(' '));
-        run_async(pgbench).await
+        super::mounted::pgbench(&self.server, options).await
     }
 }
 

@@ -9,6 +9,7 @@ mod direct;
 mod disturbances;
 mod fio;
 mod hardware;
+mod mounted;
 mod page;
 mod plan;
 pub mod recovery;

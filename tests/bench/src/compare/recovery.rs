@@ -2,11 +2,10 @@
 
 use super::contender::{self, Contender, Setup};
 use super::hardware::{Hardware, NODES};
+use super::mounted::{Mounted, TIMEOUT, pgbench};
 use anyhow::{Context as _, Result};
 use client::Client;
 use lab::Lab;
-use lab::exec::run_async;
-use lab::kubelet::{Claim, Kubelet};
 use lab::net::Link;
 use lab::postgres::Postgres;
 use std::fs::{self, File};
@@ -15,7 +14,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 const VOLUME_BYTES: u64 = 1 << 30;
-const TIMEOUT: Duration = Duration::from_secs(300);
 /// The transactions since the last checkpoint. They write about 60 MB of WAL.
 pub const TRANSACTIONS: u32 = 8_000;
 const APPENDS: usize = 2_000;
@@ -111,25 +109,18 @@ pub async fn measure(
 ) -> Result<Recovery> {
     let (_site, lab) =
         contender::start_lab(contender, dir, Setup::new(VOLUME_BYTES, Hardware::Local)).await?;
-    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
-    let claim = Claim {
-        name: "bench".into(),
-        size: VOLUME_BYTES,
-        fs_type: fs_type.into(),
-        parameters: [("repl".to_owned(), "2".to_owned())].into(),
-        node: 1,
-    };
-    let volume = kubelet.create_volume(&claim).await?;
-    let id = &volume.volume_id;
+    let mounted = Mounted::create(&lab, VOLUME_BYTES, fs_type).await?;
+    let id = &mounted.volume.volume_id;
     let replicas = lab.client(1)?.get_volume(id).await?.replicas;
     let successor = (1..=NODES).find(|node| replicas.iter().all(|replica| replica.node != *node));
     let successor = successor.context("every node has a replica")?;
     lab.set_link(successor, Link { mbit: None, delay: round_trip })?;
 
-    let path = kubelet.mount(1, &volume, fs_type, TIMEOUT).await?;
     match workload {
-        Workload::Appends => append(&path)?,
-        Workload::Postgres { files, settings } => run_pgbench(&lab, &path, files, settings).await?,
+        Workload::Appends => append(&mounted.path)?,
+        Workload::Postgres { files, settings } => {
+            run_pgbench(&lab, &mounted, files, settings).await?
+        }
     }
     lab.cut(1)?;
 
@@ -138,7 +129,7 @@ pub async fn measure(
     node.attach_volume_waiting(id, "", TIMEOUT, None).await?;
     let mut path = PathBuf::new();
     let mounting = async {
-        path = kubelet.mount(successor, &volume, fs_type, TIMEOUT).await?;
+        path = mounted.kubelet.mount(successor, &mounted.volume, fs_type, TIMEOUT).await?;
         Ok(())
     };
     let mount = cost_of(&node, id, mounting).await?;
@@ -177,10 +168,9 @@ fn append(dir: &Path) -> Result<()> {
 }
 
 /// Leaves the server running.
-async fn run_pgbench(lab: &Lab, path: &Path, files: usize, settings: &[&str]) -> Result<()> {
-    let mut server = Postgres::new(&lab.layout, 1, path)?;
-    server.init().await?;
-    let tables = path.join("pgdata/tables");
+async fn run_pgbench(lab: &Lab, mounted: &Mounted, files: usize, settings: &[&str]) -> Result<()> {
+    let server = mounted.start_postgres(lab).await?;
+    let tables = mounted.path.join("pgdata/tables");
     fs::create_dir(&tables)?;
     for number in 0..files {
         // PostgreSQL flushes only the files that it can open for writing.
@@ -188,20 +178,11 @@ async fn run_pgbench(lab: &Lab, path: &Path, files: usize, settings: &[&str]) ->
         File::create(&table)?;
         lab::postgres::chown_to_postgres(&table)?;
     }
-    server.start()?;
-    server.wait_ready(TIMEOUT).await?;
     let client = server.connect().await?;
     for setting in settings {
         client.batch_execute(&format!("ALTER SYSTEM SET {setting}")).await?;
     }
-    pgbench(&server, "-i -q -s 10").await?;
     client.batch_execute("CHECKPOINT").await?;
-    lab::exec::run("sync", &[Path::new("--file-system"), path])?;
-    pgbench(&server, &format!("-n -N -c 8 -j 2 -t {}", TRANSACTIONS / 8)).await
-}
-
-async fn pgbench(server: &Postgres, options: &str) -> Result<()> {
-    let mut pgbench = server.local_tool("pgbench");
-    pgbench.args(options.split(' '));
-    run_async(pgbench).await.map(drop)
+    lab::exec::run("sync", &[Path::new("--file-system"), &mounted.path])?;
+    pgbench(&server, &format!("-n -N -c 8 -j 2 -t {}", TRANSACTIONS / 8)).await.map(drop)
 }

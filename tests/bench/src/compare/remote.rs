@@ -3,7 +3,7 @@
 
 use super::contender::{self, Contender, Setup};
 use super::cpu::CpuMeter;
-use super::database::Database;
+use super::database::{Database, UPDATES};
 use super::hardware::CAMPUS_ROUND_TRIP;
 use super::plan::Plan;
 use super::recovery::{self, Recovery, Workload};
@@ -24,18 +24,17 @@ pub async fn measure(plan: &Plan, results: &mut Results) {
 async fn measure_one(contender: Contender, plan: &Plan, results: &mut Results) -> Result<()> {
     let column = Column::of(contender);
     let rounds = (plan.rounds / 2).max(1);
-    if plan.has(Row::Checkpoint) {
+    if plan.has(Row::Checkpoint) || plan.has(Row::DuringCheckpoint) {
         let setup = Setup { remote: true, ..Setup::new(plan.size, plan.hardware) };
         let running = contender::start(contender, &plan.dir_of(0), setup).await?;
         let cpu = CpuMeter::of(&running.site.layout)?;
         let database = Database::larger_than_memory(&running.site.layout, &running.device).await?;
         for _ in 0..rounds {
             database.change_pages().await?;
-            results.add(
-                Row::Checkpoint,
-                column,
-                cpu.during(database.checkpoint_under_load()).await?,
-            )?;
+            let (beside, used) = cpu.during(database.checkpoint_under_load()).await?;
+            let checkpoint = Measurement { operations: UPDATES.into(), ..beside };
+            results.add(Row::Checkpoint, column, (checkpoint, used))?;
+            results.add(Row::DuringCheckpoint, column, (beside, used))?;
         }
     }
     if plan.has(Row::Recovery) {
@@ -52,7 +51,7 @@ async fn measure_one(contender: Contender, plan: &Plan, results: &mut Results) -
             let replayed =
                 Measurement { operations: recovery::TRANSACTIONS.into(), seconds, tail: None };
             // The processes of the node that was cut off would count too, so no CPU time is given.
-            results.add(Row::Recovery, column, (replayed, 0.0))?;
+            results.add(Row::Recovery, column, (replayed, f64::NAN))?;
         }
     }
     Ok(())

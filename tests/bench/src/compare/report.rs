@@ -48,12 +48,12 @@ fn to_json(results: &Results) -> Value {
 
 fn markdown(results: &Results) -> String {
     let rate = |f: &Stats| format!("{:.0} ±{:.0}", f.rate, 100.0 * f.noise());
-    let time = |f: &Stats| format!("{:.0}", f.cpu_us);
+    let time = |f: Stats| f.cpu_us.is_finite().then(|| format!("{:.0}", f.cpu_us));
     let mut text =
         "Operations per second: median ± half the range of the rounds, in percent.\n".to_owned();
     text += &tables(results, |row, column| results.stats(row, column).as_ref().map(rate));
     text += "\nCPU time per operation in microseconds: the contender's processes, without kernel workers.\n";
-    text += &tables(results, |row, column| results.stats(row, column).as_ref().map(time));
+    text += &tables(results, |row, column| results.stats(row, column).and_then(time));
     text += "\nRatio to the bare disk, or to the same contender undisturbed: median of the per-round ratios.\n";
     text += &tables(results, |row, column| Some(format!("{:.2}", results.ratio(row, column)?.1)));
     text += "\n| | goal | measured | met |\n|---|---|---|---|\n";

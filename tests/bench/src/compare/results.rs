@@ -36,7 +36,7 @@ pub struct Stats {
     pub min: f64,
     pub max: f64,
     /// CPU microseconds per operation, over all rounds, because one round is too short for the
-    /// kernel's tick.
+    /// kernel's tick. NaN if it was not measured.
     pub cpu_us: f64,
     pub seconds: f64,
     pub p99_over_p50: Option<f64>,

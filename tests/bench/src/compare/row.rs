@@ -35,6 +35,8 @@ pub enum Row {
     /// A checkpoint beside pgbench, with tables larger than memory, on a node without a replica. The
     /// operations are the updates that it writes out.
     Checkpoint,
+    /// The transactions of pgbench during that checkpoint.
+    DuringCheckpoint,
     /// The mount and PostgreSQL's crash recovery on a node without a replica. The operations are the
     /// transactions that it replays.
     Recovery,
@@ -65,6 +67,7 @@ impl Row {
             Self::Degraded => "pgbench -N, one replica down",
             Self::Resync => "pgbench -N, during a resync",
             Self::Checkpoint => "checkpoint beside pgbench, remote",
+            Self::DuringCheckpoint => "pgbench -N, during that checkpoint",
             Self::Recovery => "crash recovery, remote",
             Self::RoundTrips => "round trips",
             Self::CatchUp => "pgbench -N, after a reconnect",

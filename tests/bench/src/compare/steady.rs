@@ -2,18 +2,14 @@
 
 use super::contender::{self, Contender, Setup};
 use super::hardware::Hardware;
+use super::mounted::{Mounted, pgbench};
 use anyhow::Result;
 use client::Client;
 use client::api::EventKind;
-use core::time::Duration;
-use lab::exec::run_async;
-use lab::kubelet::{Claim, Kubelet};
-use lab::postgres::Postgres;
 use std::path::PathBuf;
 use types::FailureTimeout;
 
 const VOLUME_BYTES: u64 = 2 << 30;
-const TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(clap::Args)]
 pub struct Arguments {
@@ -37,30 +33,14 @@ pub async fn run(arguments: Arguments) -> Result<()> {
     let (_site, lab) = contender::start_lab(Contender::Repl2, &arguments.dir, setup).await?;
     let cluster = lab.client(1)?;
     cluster.set_failure_timeout(Some(FailureTimeout(arguments.failure_timeout))).await?;
-    let kubelet = Kubelet::new(&lab.layout, lab.controller_node);
-    let claim = Claim {
-        name: "bench".into(),
-        size: VOLUME_BYTES,
-        fs_type: "ext4".into(),
-        parameters: [("repl".to_owned(), "2".to_owned())].into(),
-        node: 1,
-    };
-    let volume = kubelet.create_volume(&claim).await?;
-    let path = kubelet.mount(1, &volume, &claim.fs_type, TIMEOUT).await?;
-    let mut server = Postgres::new(&lab.layout, 1, &path)?;
-    server.init().await?;
-    server.start()?;
-    server.wait_ready(TIMEOUT).await?;
-    let mut load = server.local_tool("pgbench");
-    load.args(["-i", "-q", "-s", "10"]);
-    run_async(load).await?;
+    let mounted = Mounted::create(&lab, VOLUME_BYTES, "ext4").await?;
+    let server = mounted.start_postgres(&lab).await?;
 
-    let mut pgbench = server.local_tool("pgbench");
-    pgbench.args(["-n", "-c", "4", "-T", &(arguments.minutes * 60).to_string()]);
-    pgbench.args(arguments.rate.map(|rate| format!("--rate={rate}")));
+    let rate = arguments.rate.map(|rate| format!("--rate={rate}")).unwrap_or_default();
+    let options = format!("-n -c 4 -T {} {rate}", arguments.minutes * 60);
     let mut failures = Failures::default();
     tokio::select! {
-        report = run_async(pgbench) => println!("{}", report?),
+        report = pgbench(&server, &options) => println!("{}", report?),
         counted = failures.count(&cluster) => counted?,
     }
     println!("{} nodes down, {} replicas dropped", failures.nodes_down, failures.replicas_dropped);

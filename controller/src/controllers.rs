@@ -4,6 +4,7 @@
 use crate::bindings::record_bindings;
 use crate::claims::ClaimsService;
 use crate::process::{CERTIFICATES, Switch, supervise};
+use crate::{default_class, refusals};
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use client::credentials::Subject;
@@ -13,7 +14,7 @@ use csi_common::{
     Identity, LeaderReachable, PluginError, follow_credentials, follow_members, read_config,
 };
 use failover::Failover;
-use k8s::Kubernetes;
+use k8s::{Kubernetes, PodRole};
 use proto::claims::claims_server::ClaimsServer;
 use proto::csi::identity_server::IdentityServer;
 use std::path::{Path, PathBuf};
@@ -51,6 +52,9 @@ csi_common::controller_settings! { Settings {
     /// Keep a guard pod on each node. Requires --namespace [default: off]
     #[arg(long, value_name = "on|off")]
     drain_protection: Switch,
+    /// Make one of the chart's StorageClasses the default, unless another class is [default: off]
+    #[arg(long, value_name = "on|off")]
+    default_class: Switch,
     /// Name of this node in Kubernetes and Holdfast. The failover controller on the Raft leader's
     /// node acts first.
     #[arg(long, value_name = "NAME")]
@@ -130,7 +134,18 @@ async fn start(settings: Settings) -> Result<Router> {
     let seen = failover.subscribe();
     supervise("failover", failover.run());
     tokio::spawn(record_bindings(seen.clone(), client.clone()));
+    if settings.default_class == Some(Switch::On) {
+        tokio::spawn(default_class::maintain(seen.clone()));
+    }
     if let Some(namespace) = settings.namespace {
+        let roles =
+            guards.then_some(PodRole::Guard).into_iter().chain(backups.then_some(PodRole::Mover));
+        tokio::spawn(refusals::record(
+            seen.clone(),
+            namespace.clone(),
+            here.clone(),
+            roles.collect(),
+        ));
         tokio::spawn(Placement::new(seen.clone(), here.clone()).reschedule_stuck_pods());
         if guards {
             let drains = Drains::new(seen.clone(), client.clone(), namespace.clone());

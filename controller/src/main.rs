@@ -6,7 +6,9 @@
 mod bindings;
 mod claims;
 mod controllers;
+mod default_class;
 mod process;
+mod refusals;
 mod servers;
 mod web_server;
 
@@ -43,6 +45,9 @@ enum Command {
         /// Holdfast's namespace.
         #[arg(long)]
         namespace: String,
+        /// Also keep the certificate and the SnapshotMetadataService of changed block tracking.
+        #[arg(long)]
+        snapshot_metadata: bool,
         /// Log filter: error, warn, info, debug, trace, or target=level,…
         #[arg(long, value_name = "FILTER", default_value = "info")]
         log: String,
@@ -67,12 +72,14 @@ fn main() -> Result<()> {
     match command {
         None => controllers.run(),
         Some(Command::Web(servers)) => servers.run(),
-        Some(Command::Ca { namespace, log, kubeconfig }) => until_terminated(async {
-            csi_common::log_to_stderr(&log)?;
-            let kubernetes = Kubernetes::new(kubeconfig.as_deref()).await?;
-            ca::run(kubernetes, namespace).await;
-            Ok(())
-        }),
+        Some(Command::Ca { namespace, snapshot_metadata, log, kubeconfig }) => {
+            until_terminated(async {
+                csi_common::log_to_stderr(&log)?;
+                let kubernetes = Kubernetes::new(kubeconfig.as_deref()).await?;
+                ca::run(kubernetes, namespace, snapshot_metadata).await;
+                Ok(())
+            })
+        }
         Some(Command::Guard { service }) => until_terminated(async {
             Ok(webhook::run_guard((service, GUARD_SERVICE_PORT).into()).await?)
         }),

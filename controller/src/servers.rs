@@ -2,6 +2,7 @@
 //! Kubernetes its certificate may only read.
 
 use crate::process::{CERTIFICATES, Switch, supervise};
+use crate::refusals;
 use crate::web_server::WebServer;
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
@@ -11,8 +12,8 @@ use core::net::SocketAddr;
 use csi_common::{
     Identity, LeaderReachable, PluginError, follow_credentials, follow_members, read_config,
 };
-use k8s::{Kubernetes, Published};
-use metrics::Access;
+use k8s::{Kubernetes, Published, Refusals};
+use metrics::{Access, RefusedPods};
 use proto::csi::identity_server::IdentityServer;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -54,6 +55,10 @@ csi_common::controller_settings! { Settings {
     /// port-forward` or `ssh -L`.
     #[arg(long, value_name = "IP:PORT")]
     web: SocketAddr,
+    /// Serve the web UI without TLS on this address, for a proxy that adds it. The users' tokens then
+    /// travel unencrypted from the proxy to here.
+    #[arg(long, value_name = "IP:PORT")]
+    web_behind_proxy: SocketAddr,
     /// Serve the web UI with TLS on this address, such as `[::]:7443`. Requires --web-certificate.
     #[arg(long, value_name = "IP:PORT")]
     web_tls: SocketAddr,
@@ -94,9 +99,14 @@ impl Arguments {
 /// Starts the servers, and returns their client of the cluster.
 async fn start(settings: Settings) -> Result<Client> {
     let replicators = settings.replicators.as_ref().context("--replicators is missing")?;
+    let (publisher, refused) = watch::channel(RefusedPods::new());
     let credentials = match &settings.namespace {
         Some(namespace) => {
             let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
+            tokio::spawn(refusals::follow(
+                Refusals::new(kubernetes.clone(), namespace.clone()),
+                publisher,
+            ));
             let path = Path::new(CERTIFICATES).join("web.pem");
             Some(ca::keep_renewed(&kubernetes, namespace, Subject::Web, &path))
         }
@@ -108,10 +118,12 @@ async fn start(settings: Settings) -> Result<Client> {
         serve_webhooks(address, &settings, &client).await?;
     }
     if let Some(address) = settings.metrics {
-        serve_metrics(address, settings.metrics_scheme.unwrap_or_default(), &client).await?;
+        serve_metrics(address, settings.metrics_scheme.unwrap_or_default(), &client, refused)
+            .await?;
     }
     let web_server = WebServer {
         plain: settings.web,
+        behind_proxy: settings.web_behind_proxy,
         tls: settings.web_tls,
         certificate: settings.web_certificate,
         token: settings.web_token,
@@ -143,13 +155,18 @@ async fn serve_webhooks(address: SocketAddr, settings: &Settings, client: &Clien
     Ok(())
 }
 
-async fn serve_metrics(address: SocketAddr, scheme: Scheme, client: &Client) -> Result<()> {
+async fn serve_metrics(
+    address: SocketAddr,
+    scheme: Scheme,
+    client: &Client,
+    refused: watch::Receiver<RefusedPods>,
+) -> Result<()> {
     let missing = "--metrics needs --credentials, --namespace or --metrics-scheme http";
     let access = match scheme {
         Scheme::Https => Access::Certificates(client.credentials().context(missing)?),
         Scheme::Http => Access::Open,
     };
     let listener = metrics::bind(address).await.context("--metrics")?;
-    tokio::spawn(metrics::serve(listener, access, client.clone()));
+    tokio::spawn(metrics::serve(listener, access, client.clone(), refused));
     Ok(())
 }

@@ -13,6 +13,8 @@ use web::{Listener, Login, Site};
 pub struct WebServer {
     /// Loopback address for plain HTTP.
     pub plain: Option<SocketAddr>,
+    /// Any address for plain HTTP.
+    pub behind_proxy: Option<SocketAddr>,
     /// Address for TLS. Requires `certificate`.
     pub tls: Option<SocketAddr>,
     /// Directory with `tls.crt` and `tls.key`.
@@ -32,6 +34,9 @@ impl WebServer {
         let mut listeners = Vec::new();
         if let Some(address) = self.plain {
             listeners.push(Listener::bind(address, None).await.context("--web")?);
+        }
+        if let Some(address) = self.behind_proxy {
+            listeners.push(Listener::behind_proxy(address).await.context("--web-behind-proxy")?);
         }
         if let Some(address) = self.tls {
             let certificate = self.certificate.context("--web-tls needs --web-certificate")?;

@@ -17,6 +17,8 @@ metadata:
   name: holdfast-system
   # Storage needs devices and mounts; see the comments at each securityContext.
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", pod-security.kubernetes.io/enforce: privileged}
+  # It has the keys of the backups.
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 ---
 # Source: holdfast/templates/95-network.yaml
 # Closes all ports of Holdfast's pods except those below. A port's name matches only the pods that declare it, so the CA, the guards and
@@ -35,7 +37,7 @@ spec:
   ingress:
   - ports: [{port: placement}]
   - ports: [{port: metrics}]
-  - ports: [{port: web}]
+  - ports: [{port: web}, {port: proxied}]
   - ports: [{port: metadata}]
   - ports: [{port: placement}]
     from: [{podSelector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: guard}}}]
@@ -113,6 +115,15 @@ metadata:
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
+# Source: holdfast/templates/20-rbac.yaml
+# The controllers record here why Kubernetes refuses their guards or movers, for `holdfast status` and the metrics.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-refusals
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+---
 # Source: holdfast/templates/25-ca.yaml
 # The CA publishes its fingerprint, the cluster's id and the owners of the node ids here. A pod whose certificate is from another CA
 # requests a new one.
@@ -130,7 +141,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-admissions
   # Revocations must last as long as the CA's Secret, which Helm does not delete.
-  annotations: {helm.sh/resource-policy: keep}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
@@ -160,7 +171,7 @@ kind: StorageClass
 metadata:
   name: holdfast-replicated
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
-  annotations: {storageclass.kubernetes.io/is-default-class: "true"}
+  annotations: {}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
@@ -175,7 +186,7 @@ kind: StorageClass
 metadata:
   name: holdfast-single
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
-  annotations: {storageclass.kubernetes.io/is-default-class: "false"}
+  annotations: {}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
@@ -190,6 +201,7 @@ kind: CustomResourceDefinition
 metadata:
   name: backuptargets.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -314,6 +326,7 @@ kind: CustomResourceDefinition
 metadata:
   name: backupschedules.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -463,6 +476,7 @@ kind: CustomResourceDefinition
 metadata:
   name: snapshotschedules.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -598,6 +612,7 @@ kind: CustomResourceDefinition
 metadata:
   name: backupsources.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -648,6 +663,7 @@ kind: CustomResourceDefinition
 metadata:
   name: backuprestores.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -738,6 +754,7 @@ kind: CustomResourceDefinition
 metadata:
   name: backuplistings.holdfast.dev
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 spec:
   group: holdfast.dev
   names:
@@ -833,6 +850,7 @@ rules:
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], resourceNames: [holdfast-replicated, holdfast-single], verbs: [patch]}
 ---
 # Source: holdfast/templates/20-rbac.yaml
 # csi-provisioner and csi-resizer: the permissions that their documentation lists for drivers
@@ -862,9 +880,11 @@ rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [update]}
 - {apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [holdfast.dev/node, holdfast.dev/user], verbs: [approve, sign]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+# It publishes the certificate of the service for changed blocks, or withdraws that service.
+- {apiGroups: [cbt.storage.k8s.io], resources: [snapshotmetadataservices], resourceNames: [csi.holdfast.dev], verbs: [get, create, patch, delete]}
 ---
 # Source: holdfast/templates/25-ca.yaml
-# The other Deployments request their certificates, and notice a new CA.
+# The other Deployments request their certificates, notice a new CA, and read the refusals.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -890,6 +910,7 @@ rules:
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
 - {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-refusals], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 # For `why`, `support`, `volume revert` and `backup create`. An observer lacks these, because the pods of tenants may contain passwords.
@@ -921,6 +942,7 @@ rules:
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
 - {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-refusals], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 
@@ -1093,9 +1115,10 @@ rules:
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-refusals], verbs: [get, patch]}
 ---
 # Source: holdfast/templates/25-ca.yaml
-# It keeps its key in one Secret and Prometheus' certificate in another.
+# It keeps its key in one Secret, and the certificates of Prometheus and of that service in two others.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -1104,7 +1127,7 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions, holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, update]}
 ---
@@ -1116,7 +1139,7 @@ metadata:
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
-- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca, holdfast-refusals], verbs: [get]}
 ---
 # Source: holdfast/templates/27-node-rbac.yaml
 # A node uses the registry, in which nodes agree on their IDs and the initial voters, and reads the
@@ -1281,7 +1304,8 @@ spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
   # Each pod keeps its own history of volume statistics.
   sessionAffinity: ClientIP
-  ports: [{name: https, port: 443, targetPort: web, appProtocol: https}]
+  ports:
+  - {name: https, port: 443, targetPort: web, appProtocol: https}
 ---
 # Source: holdfast/templates/46-webhooks.yaml
 # The admission webhook, which places new pods near their volumes.
@@ -1300,7 +1324,7 @@ spec:
 ---
 # Source: holdfast/templates/30-node.yaml
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
-# replicator's pod is replaced. docs/upgrade.md says how to update it.
+# replicator's pod is replaced. While its own pod is replaced, the replicator keeps them.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -1309,7 +1333,8 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0", app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
-  updateStrategy: {type: OnDelete}
+  # Without maxSurge: a new fd store would take the socket from one that still has the devices.
+  updateStrategy: {type: RollingUpdate}
   template:
     metadata:
       labels: {"app.kubernetes.io/component":"devices","app.kubernetes.io/name":"holdfast"}
@@ -1563,6 +1588,7 @@ spec:
         - --backups=on
         - --node-name=$(NODE_NAME)
         - --drain-protection=on
+        - --default-class=on
         - --log=info
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -1699,8 +1725,11 @@ spec:
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-        resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"10m","memory":"32Mi"}}
-        ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
+        resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"100m","memory":"32Mi"}}
+        ports:
+        - {name: metrics, containerPort: 7427}
+        - {name: placement, containerPort: 7430}
+        - {name: web, containerPort: 7443}
         volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
         # The Services send no request to a pod that cannot read the cluster for lack of a certificate.
         startupProbe:
@@ -1896,7 +1925,7 @@ spec:
     message: the type must be Opaque
   - expression: >-
       request.userInfo.username.endsWith(":holdfast-ca")
-      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics"]
+      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"]
       : object.metadata.name.matches("^holdfast-(backup|restore)-[0-9a-f]{12}$")
     message: the CA creates only its own Secrets, and the controllers only those of movers
 ---
@@ -2221,10 +2250,8 @@ spec:
   - {name: pod, expression: dyn(object)}
   - {name: container, expression: "variables.pod.spec.containers[0]"}
   validations:
-  - message: the pod must have one container, with the image localhost/holdfast:0.4.0
-    expression: >-
-      size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
-      variables.container.image == "localhost/holdfast:0.4.0"
+  - message: the pod must have one container
+    expression: size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers)
   - message: the pod must have no service account and no token
     expression: >-
       variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
@@ -2317,10 +2344,8 @@ spec:
   - {name: pod, expression: dyn(object.spec.template)}
   - {name: container, expression: "variables.pod.spec.containers[0]"}
   validations:
-  - message: the pod must have one container, with the image localhost/holdfast:0.4.0
-    expression: >-
-      size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
-      variables.container.image == "localhost/holdfast:0.4.0"
+  - message: the pod must have one container
+    expression: size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers)
   - message: the pod must have no service account and no token
     expression: >-
       variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
@@ -2378,6 +2403,136 @@ spec:
       (volume.name in ["certificate", "secret"] && has(volume.secret)) ||
       (volume.name == "target" && (has(volume.nfs) || has(volume.persistentVolumeClaim)))) &&
       variables.container.?volumeMounts.orValue([]).all(mount, mount.mountPath == "/" + mount.name)
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-images
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+spec:
+  failurePolicy: Fail
+  paramKind: {apiVersion: v1, kind: Pod}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}
+    - {apiGroups: [batch], apiVersions: [v1], resources: [jobs], operations: [CREATE]}
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username == "system:serviceaccount:holdfast-system:holdfast-controller"
+  variables:
+  - name: image
+    expression: >-
+      (request.kind.kind == "Job" ? dyn(object).spec.template : dyn(object)).spec.containers[0].image
+  - name: creator
+    expression: request.userInfo.?extra["authentication.kubernetes.io/pod-name"].orValue([""])[0]
+  validations:
+  - message: the pod must have the image localhost/holdfast:0.4.0, or that of the controller
+    expression: >-
+      variables.image == "localhost/holdfast:0.4.0" ||
+      (variables.creator != "" && (params.metadata.name != variables.creator ||
+      params.spec.containers.exists(own, own.name == "controller" && own.image == variables.image)))
+
+---
+# Source: holdfast/templates/92-installation-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-installation
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  # It guards against mistakes, and must not stand in the way of a repair.
+  failurePolicy: Ignore
+  paramKind: {apiVersion: v1, kind: Node}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+    resourceRules:
+    - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets], resourceNames: [holdfast-node, holdfast-devices], operations: [UPDATE]}
+    - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets, deployments], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
+    - {apiGroups: [rbac.authorization.k8s.io], apiVersions: [v1], resources: ["*"], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [serviceaccounts], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [holdfast-pools, holdfast-uninstall-check], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
+    - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
+  matchConditions:
+  # Helm could not upgrade a release whose record says that it is being uninstalled.
+  - name: is-no-other-secret
+    expression: >-
+      request.kind.kind != "Secret" || (object.metadata.name.startsWith("sh.helm.release.v1.holdfast.") &&
+      object.metadata.?labels.status.orValue("") == "uninstalling")
+  variables:
+  - name: isRemoval
+    expression: request.operation == "DELETE" || request.kind.kind == "Secret"
+  # The pod before and after the update.
+  - name: pods
+    expression: "[dyn(oldObject).spec.template.spec, dyn(object).spec.template.spec]"
+  - name: directories
+    expression: variables.pods.map(pod, pod.volumes.filter(volume, volume.name == "directory")[0].hostPath.path)
+  - name: labels
+    expression: params.metadata.labels
+  - name: isSelected
+    expression: >-
+      variables.pods.map(pod, pod.?nodeSelector.orValue({}).all(key, variables.labels[?key] == optional.of(pod.nodeSelector[key])) &&
+      pod.?affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms.orValue([{}]).exists(term,
+      term.?matchExpressions.orValue([]).all(rule, rule.operator in ["Gt", "Lt"] || (rule.operator in ["In", "Exists"]) ==
+      (rule.key in variables.labels && (!has(rule.values) || variables.labels[rule.key] in rule.values)))))
+  # Kubernetes itself adds tolerations for its own taints.
+  - name: taints
+    expression: >-
+      dyn(params).spec.?taints.orValue([]).filter(taint, taint.effect != "PreferNoSchedule" && !taint.key.startsWith("node.kubernetes.io/"))
+  - name: isTolerated
+    expression: >-
+      variables.pods.map(pod, variables.taints.all(taint, pod.?tolerations.orValue([]).exists(toleration,
+      toleration.?key.orValue(taint.key) == taint.key && toleration.?effect.orValue(taint.effect) == taint.effect &&
+      (toleration.?operator.orValue("") == "Exists" || toleration.?value.orValue("") == taint.?value.orValue("")))))
+  - name: mayLeave
+    expression: variables.isRemoval || params.spec.?unschedulable.orValue(false)
+  validations:
+  - expression: "!variables.isRemoval"
+    message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace holdfast-system` first
+  - expression: variables.isRemoval || variables.directories[0] == variables.directories[1]
+    messageExpression: >-
+      "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
+      ", run `holdfast uninstall` and move them first"
+  - expression: variables.mayLeave || !variables.isSelected[0] || variables.isSelected[1]
+    messageExpression: >-
+      "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
+      "; label that node, or drain it first"
+  - expression: variables.mayLeave || !variables.isTolerated[0] || variables.isTolerated[1]
+    messageExpression: >-
+      "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
+      "; tolerate the taints of that node, or drain it first"
+---
+# Source: holdfast/templates/92-installation-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-backup-targets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  # It guards against mistakes, and must not stand in the way of a repair.
+  failurePolicy: Ignore
+  paramKind: {apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "holdfast-system"}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
+    - apiGroups: [apiextensions.k8s.io]
+      apiVersions: [v1]
+      resources: [customresourcedefinitions]
+      resourceNames: [backuptargets.holdfast.dev, backupschedules.holdfast.dev, snapshotschedules.holdfast.dev, backupsources.holdfast.dev, backuprestores.holdfast.dev, backuplistings.holdfast.dev]
+      operations: [DELETE]
+  validations:
+  - expression: "false"
+    messageExpression: >-
+      "BackupTarget " + params.metadata.name + " would be lost, with its schedules or its key; " +
+      "save its Secret, and run `kubectl delete backuptarget " + params.metadata.name + "` first"
 
 ---
 # Source: holdfast/templates/25-ca.yaml
@@ -2524,3 +2679,55 @@ metadata:
 spec:
   policyName: holdfast-movers
   validationActions: [Deny]
+---
+# Source: holdfast/templates/91-pod-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-images
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+spec:
+  policyName: holdfast-images
+  validationActions: [Deny]
+  # Deny would apply to all users, so the first controller could not be created.
+  paramRef:
+    namespace: holdfast-system
+    selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
+    parameterNotFoundAction: Allow
+---
+# Source: holdfast/templates/92-installation-policies.yaml
+# Kubelet gives a node this label when the driver first runs there, and `holdfast uninstall` removes it.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-installation
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  policyName: holdfast-installation
+  validationActions: [Deny]
+  paramRef: {selector: {matchExpressions: [{key: holdfast.dev/node, operator: Exists}]}, parameterNotFoundAction: Allow}
+---
+# Source: holdfast/templates/92-installation-policies.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-backup-targets
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  policyName: holdfast-backup-targets
+  validationActions: [Deny]
+  paramRef: {selector: {}, parameterNotFoundAction: Allow}
+---
+# Source: holdfast/templates/92-installation-policies.yaml
+# `helm uninstall` creates and deletes this object first. The policy below refuses that, so Helm stops before it has removed anything.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-uninstall-check
+  namespace: holdfast-system
+  labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
+  annotations: {helm.sh/hook: pre-delete, helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded"}

@@ -227,6 +227,11 @@ conditions! {
     PodNotStarted, Degraded, "a pod of Holdfast does not start",
         "Its image cannot be pulled, or its node has not joined the cluster.",
         "Fix what the message names. `holdfast preflight` checks the nodes.";
+    PodsRefused, Degraded, "Kubernetes refuses Holdfast's guard or mover pods",
+        "An admission policy, a webhook or a quota refuses them, or a part of the chart was deleted. \
+         Without guards a drain does not wait, and without movers no backup or restore runs.",
+        "Fix what the message names, or apply the chart again. Until the guards are back, drain a node \
+         only while nothing else is reported here.";
     NodeNeverJoined, Degraded, "a node has never joined",
         "It is a member, but its replicator has never reached the leader. A new cluster has no \
          shared volumes or backups until all its members have joined.",

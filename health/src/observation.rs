@@ -35,6 +35,8 @@ pub struct Observation {
     pub unbound: Vec<Volume>,
     /// Why pods of Holdfast do not start, as `(node, message)`. Also set only with Kubernetes.
     pub stuck_pods: Vec<(String, String)>,
+    /// Why Kubernetes refuses the pods that the controllers create, by their role. Also set only with Kubernetes.
+    pub refused_pods: BTreeMap<String, String>,
     /// How long a failover would take. Also set only with Kubernetes.
     pub failover_time: Option<FailoverTime>,
 }

@@ -135,6 +135,10 @@ pub fn assess(seen: &Observation) -> Verdict {
     if reasons.is_empty() || seen.is_reachable() {
         reasons.extend(quorum(seen));
     }
+    for (role, refusal) in &seen.refused_pods {
+        let text = format!("no {role} pod can be created: {refusal}");
+        reasons.push(Reason::new(Condition::PodsRefused, text));
+    }
     for node in &seen.cluster.nodes {
         reasons.extend(of_pools(seen, node));
         let found = of_node(seen, node)

@@ -127,6 +127,13 @@ impl<K: DeserializeOwned> Objects<'_, K> {
         if printed.trim().is_empty() { Ok(None) } else { decode(&printed).map(Some) }
     }
 
+    /// Like [`Self::find`].
+    pub async fn query_optional(self, name: &str) -> Result<Option<K>> {
+        let get = self.arguments(&["get", "--ignore-not-found", "-o", "json"], name);
+        let printed = self.kubectl.query(&get, QUERY_TIMEOUT).await?;
+        if printed.trim().is_empty() { Ok(None) } else { decode(&printed).map(Some) }
+    }
+
     /// The object called `name`, which must exist.
     pub async fn query(self, name: &str) -> Result<K> {
         let get = self.arguments(&["get", "-o", "json"], name);

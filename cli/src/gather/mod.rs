@@ -18,10 +18,10 @@ use futures::future::join_all;
 use health::binding::{is_live, usable};
 use health::kubernetes::{COMPONENT_LABEL, Kubernetes};
 use health::{OBSERVE_TIMEOUT, Observation, Observer, startup};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
 use resources::meta;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use types::FailureTimeout;
@@ -112,8 +112,9 @@ impl Source {
                 0 => FailureTimeout::DEFAULT.0,
                 seconds => seconds,
             };
-            let (stuck, failover_time) = tokio::join!(
+            let (stuck, refused, failover_time) = tokio::join!(
                 stuck_pods(kubectl, &gathered.seen),
+                refused_pods(kubectl),
                 control_plane::failover_time(kubectl, detection)
             );
             match failover_time {
@@ -121,6 +122,10 @@ impl Source {
                 Err(error) => {
                     gathered.missing.push(format!("the control plane's Leases: {error:#}"))
                 }
+            }
+            match refused {
+                Ok(found) => gathered.seen.refused_pods = found,
+                Err(error) => gathered.missing.push(format!("the refusals of pods: {error:#}")),
             }
             match stuck {
                 Ok(found) => gathered.seen.stuck_pods = found,
@@ -183,6 +188,14 @@ async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String
         return Ok(vec![(String::new(), refusal)]);
     }
     Ok(startup::explain(&pods, &kubernetes))
+}
+
+/// Reads [`Observation::refused_pods`]. Release 0.4.0 does not record them.
+async fn refused_pods(kubectl: &Kubectl) -> Result<BTreeMap<String, String>> {
+    let Some(namespace) = own_pods::namespace(kubectl).await? else { return Ok(BTreeMap::new()) };
+    let record =
+        kubectl.namespaced::<ConfigMap>(namespace).query_optional("holdfast-refusals").await?;
+    Ok(record.and_then(|record| record.data).unwrap_or_default())
 }
 
 /// How an answer was obtained. A further question takes the same route, so that the user waits for a

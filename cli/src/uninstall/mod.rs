@@ -4,10 +4,11 @@
 //! 1. Refuse if a pod uses a volume or a node is not ready. With `--wipe`, ask for confirmation.
 //! 2. With `--wipe`, delete snapshots and claims while the driver can still delete their data. Wait
 //!    until no volume is attached.
-//! 3. Stop the controllers, and remove the driver's finalizer from the remaining volumes.
+//! 3. Remove the nodes' labels, which lifts the policy that refuses the following deletions. Stop the
+//!    controllers, and remove the driver's finalizer from the remaining volumes.
 //! 4. Stop the node daemons.
 //! 5. Run `holdfast-leave` on each node, then remove the nodes' labels and taints.
-//! 6. Delete the cluster-scoped objects, and the namespace if it is only Holdfast's.
+//! 6. Delete the cluster-scoped objects, and the namespace if it is only Holdfast's. The backup resources stay.
 //!
 //! Every step is idempotent, so running the command again finishes an interrupted run.
 
@@ -28,9 +29,10 @@ use k8s_openapi::api::core::v1::{
     Container, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Secret,
     VolumeMount,
 };
-use resources::ResourceExt as _;
 use resources::snapshots::{VolumeGroupSnapshotContent, VolumeSnapshotContent};
+use resources::{BackupSchedule, BackupSource, BackupTarget, ResourceExt as _, SnapshotSchedule};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -41,8 +43,10 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kinds of cluster-scoped objects that every installation has.
 const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterrolebindings,clusterroles,\
-     mutatingwebhookconfigurations,validatingadmissionpolicybindings,validatingadmissionpolicies,\
-     customresourcedefinitions";
+     mutatingwebhookconfigurations";
+const POLICY_KINDS: &str = "validatingadmissionpolicybindings,validatingadmissionpolicies";
+/// The policy that protects the BackupTargets, their definitions and the namespace with their keys.
+const BACKUP_POLICY: &str = "holdfast-backup-targets";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
 /// them.
 const OPTIONAL_KINDS: [&str; 4] = [
@@ -52,8 +56,11 @@ const OPTIONAL_KINDS: [&str; 4] = [
     "snapshotmetadataservices.cbt.storage.k8s.io",
 ];
 /// Namespaced kinds that only some clusters support.
-const MONITORING_KINDS: [&str; 2] =
-    ["podmonitors.monitoring.coreos.com", "prometheusrules.monitoring.coreos.com"];
+const OPTIONAL_NAMESPACED_KINDS: [&str; 3] = [
+    "podmonitors.monitoring.coreos.com",
+    "prometheusrules.monitoring.coreos.com",
+    "httproutes.gateway.networking.k8s.io",
+];
 
 /// A volume as `holdfast --json volume list` prints it.
 #[derive(Deserialize)]
@@ -119,6 +126,7 @@ pub fn uninstall(
     }
     cluster.detached(&installation)?;
     step(2, "stopping the controllers");
+    cluster.unmark_nodes()?;
     cluster.delete(&["deployment", "holdfast-controller", "holdfast-web", "holdfast-ca"])?;
     // The guard pods and their budgets are deleted with their owner.
     cluster.delete(&["podtemplate", "holdfast-guard"])?;
@@ -450,20 +458,56 @@ impl Cluster<'_> {
         Ok(foreign.list()?.iter().any(|object| object.owner_references().is_empty()))
     }
 
+    fn has_backup_resources(&self) -> Result<bool> {
+        let written_by_users = [
+            BackupTarget::resource(),
+            BackupSchedule::resource(),
+            SnapshotSchedule::resource(),
+            BackupSource::resource(),
+        ];
+        let served =
+            Vec::from_iter(written_by_users.into_iter().filter(|kind| self.kinds.contains(kind)));
+        Ok(!served.is_empty()
+            && !self.kubectl.several::<IgnoredAny>(&served, None).list()?.is_empty())
+    }
+
+    /// Some of the policies have a finalizer, so that nothing else deletes them.
+    fn delete_policies(&self, keeps_backups: bool) -> Result<()> {
+        let listed = self.kubectl.run(&["get", POLICY_KINDS, "-l", LABEL, "-o", "name"])?;
+        let mut names = Vec::from_iter(listed.lines());
+        names.retain(|name| !(keeps_backups && name.ends_with(BACKUP_POLICY)));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let release = ["patch", "--type=merge", "-p", r#"{"metadata": {"finalizers": null}}"#];
+        self.kubectl.run(&[&release[..], &names].concat())?;
+        self.kubectl.run(&[&["delete", "--ignore-not-found"][..], &names].concat()).map(drop)
+    }
+
     fn delete_objects(&self) -> Result<()> {
         let more = OPTIONAL_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind));
         let kinds: Vec<&str> = std::iter::once(CLUSTER_KINDS).chain(more).collect();
         self.kubectl.run(&["delete", &kinds.join(","), "-l", LABEL, "--ignore-not-found"])?;
+        let has_backup_resources = self.has_backup_resources()?;
+        self.delete_policies(has_backup_resources)?;
+        if has_backup_resources {
+            eprintln!(
+                "Your backup targets, schedules and sources are kept for a later installation. To remove \
+                 their definitions too, delete them and run this command again, with --image."
+            );
+        } else {
+            self.kubectl.run(&["delete", "customresourcedefinitions", "-l", LABEL])?;
+        }
         let namespace = self.kubectl.all::<Namespace>().find(self.namespace)?;
         // A namespace that Holdfast did not create (including Helm's --create-namespace) may
         // contain other objects.
         let ours = namespace.as_ref().is_some_and(has_own_label);
         // Backups may be on a claim there, and their key in a Secret.
-        if ours && (self.user_has::<PersistentVolumeClaim>()? || self.user_has::<Secret>()?) {
-            eprintln!(
-                "The namespace {} is kept, because it has your Secrets or claims.",
-                self.namespace
-            );
+        let is_needed = has_backup_resources
+            || self.user_has::<PersistentVolumeClaim>()?
+            || self.user_has::<Secret>()?;
+        if ours && is_needed {
+            eprintln!("The namespace {} is kept for your Secrets and claims.", self.namespace);
         } else if ours {
             return self.kubectl.all::<Namespace>().delete(self.namespace);
         } else {
@@ -472,9 +516,10 @@ impl Cluster<'_> {
                 self.namespace
             );
         }
-        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs,networkpolicies";
+        let kinds = "services,poddisruptionbudgets,rolebindings,roles,serviceaccounts,configmaps,podtemplates,jobs,networkpolicies,ingresses";
         self.delete(&[kinds, "-l", LABEL])?;
-        for kind in MONITORING_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind)) {
+        for kind in OPTIONAL_NAMESPACED_KINDS.into_iter().filter(|kind| self.kinds.contains(*kind))
+        {
             self.delete(&[kind, "-l", LABEL])?;
         }
         self.delete(&["secret", "holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"])?;

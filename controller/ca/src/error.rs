@@ -10,6 +10,8 @@ pub enum CaError {
     Timeout,
     #[error(transparent)]
     Credentials(#[from] credentials::Error),
+    #[error("cannot create a certificate: {0}")]
+    Certificate(#[from] rcgen::Error),
     #[error("no node has registered yet")]
     NoCluster,
     #[error("the key {key} of {object} is malformed: {source}")]

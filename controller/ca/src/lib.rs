@@ -6,7 +6,8 @@
 //! what another one gets (docs/decisions/0108-ca-and-node-admission.md).
 //!
 //! Reading order: `decide` and `node_ids` (who gets which certificate, without I/O), `store` (the
-//! Secret), `signer` and `queue` (answering requests), `scraper`, and `requester` (the client).
+//! Secret), `signer` and `queue` (answering requests), `scraper`, `snapshot_metadata`, and `requester`
+//! (the client).
 #![forbid(unsafe_code)]
 
 mod decide;
@@ -17,6 +18,7 @@ mod queue;
 mod requester;
 mod scraper;
 mod signer;
+mod snapshot_metadata;
 mod store;
 
 pub use requester::{Requester, issue_to_user, keep_renewed};
@@ -24,6 +26,7 @@ pub use requester::{Requester, issue_to_user, keep_renewed};
 use core::time::Duration;
 use error::CaError;
 use signer::Signer;
+use snapshot_metadata::SnapshotMetadata;
 use store::Store;
 use tokio::time::{sleep, timeout};
 
@@ -34,11 +37,13 @@ const START_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs the CA of the installation in `namespace`. Several may run at once. Never returns.
-pub async fn run(kubernetes: k8s::Kubernetes, namespace: String) {
+/// `has_snapshot_metadata` says whether the installation offers changed blocks to backup tools.
+pub async fn run(kubernetes: k8s::Kubernetes, namespace: String, has_snapshot_metadata: bool) {
     let kubernetes = kubernetes.with_timeout(CHECK_TIMEOUT);
     let store = Store::new(&kubernetes, &namespace);
     let signer = Signer::new(&kubernetes, &namespace);
-    tokio::join!(maintain(&store), signer.run());
+    let snapshot_metadata = SnapshotMetadata::new(&kubernetes, &namespace);
+    tokio::join!(maintain(&store), signer.run(), snapshot_metadata.maintain(has_snapshot_metadata));
 }
 
 /// Creates a missing key, publishes the CA's fingerprint, and renews Prometheus' certificate.

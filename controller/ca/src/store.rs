@@ -174,7 +174,7 @@ fn lifetime(secret: &Secret) -> Duration {
     LIFETIME
 }
 
-fn empty_secret(name: &str) -> Secret {
+pub fn empty_secret(name: &str) -> Secret {
     let labels = BTreeMap::from([("app.kubernetes.io/name".into(), "holdfast".into())]);
     let metadata =
         ObjectMeta { name: Some(name.into()), labels: Some(labels), ..ObjectMeta::default() };
@@ -185,6 +185,6 @@ fn text<'s>(secret: &'s Secret, key: &str) -> Option<&'s str> {
     str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()
 }
 
-fn set_text(secret: &mut Secret, key: &str, text: String) {
+pub fn set_text(secret: &mut Secret, key: &str, text: String) {
     secret.data.get_or_insert_default().insert(key.to_owned(), ByteString(text.into_bytes()));
 }

@@ -97,20 +97,7 @@ impl Guards {
 
     /// Creates the guard of `node`, unless it exists.
     pub async fn create(&self, template: &PodTemplate, node: &str) -> Result<(), CallError> {
-        let parts = template.template.clone().unwrap_or_default();
-        let mut spec = parts.spec.unwrap_or_default();
-        spec.node_name = Some(node.to_owned());
-        let image = spec.containers.first().and_then(|container| container.image.clone());
-        let mut pod =
-            Pod { metadata: parts.metadata.unwrap_or_default(), spec: Some(spec), status: None };
-        pod.metadata.name = Some(format!("{NAME}-{node}"));
-        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(node);
-        pod.labels_mut().insert(LABEL.to_owned(), format!("{hash:x}"));
-        pod.annotations_mut().insert(IMAGE.to_owned(), image.unwrap_or_default());
-        // `kubectl drain` refuses pods without a controller. The owner also takes them along when
-        // the chart is rolled back or removed.
-        pod.owner_references_mut().extend(template.controller_owner_ref(&()));
-        self.pods().create_if_absent(&pod).await?;
+        self.pods().create_if_absent(&pod(template, node)).await?;
         Ok(())
     }
 
@@ -146,6 +133,24 @@ impl Guards {
             self.records().patch(NAME, &PatchParams::default(), &Patch::Merge(patch)).await;
         Ok(none_on_conflict(written)?.is_some())
     }
+}
+
+/// The guard of `node`.
+pub(crate) fn pod(template: &PodTemplate, node: &str) -> Pod {
+    let parts = template.template.clone().unwrap_or_default();
+    let mut spec = parts.spec.unwrap_or_default();
+    spec.node_name = Some(node.to_owned());
+    let image = spec.containers.first().and_then(|container| container.image.clone());
+    let mut pod =
+        Pod { metadata: parts.metadata.unwrap_or_default(), spec: Some(spec), status: None };
+    pod.metadata.name = Some(format!("{NAME}-{node}"));
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(node);
+    pod.labels_mut().insert(LABEL.to_owned(), format!("{hash:x}"));
+    pod.annotations_mut().insert(IMAGE.to_owned(), image.unwrap_or_default());
+    // `kubectl drain` refuses pods without a controller. The owner also takes them along when
+    // the chart is rolled back or removed.
+    pod.owner_references_mut().extend(template.controller_owner_ref(&()));
+    pod
 }
 
 fn guard(pod: &Pod) -> Guard {

@@ -17,6 +17,7 @@ mod guards;
 mod objects;
 mod patch;
 mod provisioning;
+mod refusals;
 mod state;
 mod views;
 
@@ -29,6 +30,7 @@ pub use error::{CallError, ConnectError};
 pub use event::{EventSpec, EventTarget};
 pub use guards::{Guard, Guards, Versioned};
 pub use objects::{Kind, Objects};
+pub use refusals::{PodRole, Refusals};
 pub use state::{Published, View, Volumes, can_serve, is_down, is_up};
 pub use views::{
     Backing, ClaimView, Claims, FENCED_TAINT, HealthLabels, NodeView, Phase, PodId, PodView,

@@ -107,8 +107,13 @@ impl<K: Kind> Objects<K> {
     {
         let mut object = K::default();
         object.meta_mut().name = Some(name.to_owned());
+        Ok(!self.try_to_create(&object).await?)
+    }
+
+    /// Fails if `object` would be refused, and otherwise returns whether its name is free. Creates nothing.
+    pub(crate) async fn try_to_create(&self, object: &K) -> Result<bool> {
         let dry_run = PostParams { dry_run: true, ..PostParams::default() };
-        Ok(none_on_conflict(self.create_with(&dry_run, &object).await)?.is_none())
+        Ok(none_on_conflict(self.create_with(&dry_run, object).await)?.is_some())
     }
 
     /// Writes only the fields in which `changed` differs from `read`, so those that `K` does not know

@@ -19,4 +19,5 @@ mod volumes;
 
 pub use access::Access;
 pub use listener::bind;
+pub use scrape::RefusedPods;
 pub use server::serve;

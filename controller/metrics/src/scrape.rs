@@ -1,6 +1,6 @@
 //! One scrape: queries the leader and then every node.
 
-use super::text::Text;
+use super::text::{Labels, Text};
 use super::{cluster, nodes, space, volumes};
 use client::Client;
 use client::api::{GetClusterResponse, Snapshot, Statistics};
@@ -14,6 +14,9 @@ use std::sync::Arc;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// By the role of a pod, such as `guard`, whether Kubernetes refuses to create it. Empty if that is not known.
+pub type RefusedPods = BTreeMap<&'static str, bool>;
+
 /// The result of one scrape.
 #[derive(Debug, Default)]
 pub struct Scrape {
@@ -26,6 +29,7 @@ pub struct Scrape {
     pub snapshots: Vec<Snapshot>,
     /// Statistics of the nodes that responded, by node ID.
     pub answers: BTreeMap<u64, Statistics>,
+    pub refused_pods: RefusedPods,
 }
 
 impl Scrape {
@@ -52,7 +56,7 @@ impl Scrape {
                 Err(error) => tracing::debug!(node, %error, "metrics: a node did not respond"),
             }
         }
-        Self { cluster, has_leader, snapshots, answers }
+        Self { cluster, has_leader, snapshots, answers, refused_pods: RefusedPods::new() }
     }
 
     /// Renders the metrics in Prometheus' text format.
@@ -75,6 +79,15 @@ impl Scrape {
         space::write_volumes(&mut text, &labelled, &space);
         space::write_snapshots(&mut text, &self.cluster, &self.snapshots, &space);
         cluster::write_failovers(&mut text, failovers);
+        self.write_refused_pods(&mut text);
         text.finish()
+    }
+
+    fn write_refused_pods(&self, text: &mut Text) {
+        let roles = self.refused_pods.iter();
+        let rows =
+            roles.map(|(role, is_refused)| (Labels::default().and("role", role), *is_refused));
+        let help = "Whether Kubernetes refuses to create Holdfast's pods of this role.";
+        text.each("pods_refused", help, &Vec::from_iter(rows), |is_refused| u8::from(*is_refused));
     }
 }

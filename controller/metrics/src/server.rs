@@ -2,7 +2,7 @@
 //! between scrapes.
 
 use super::access::Access;
-use super::scrape::Scrape;
+use super::scrape::{RefusedPods, Scrape};
 use super::text::CONTENT_TYPE;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -41,7 +41,12 @@ const DENIAL_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 type Waiter = oneshot::Sender<Bytes>;
 
 /// Serves the metrics of the cluster that `client` connects to. Never returns.
-pub async fn serve(socket: TcpListener, access: Access, client: Client) {
+pub async fn serve(
+    socket: TcpListener,
+    access: Access,
+    client: Client,
+    pods: watch::Receiver<RefusedPods>,
+) {
     let (requests, waiters) = mpsc::channel(LIMITS.connections);
     let failovers = watch::Sender::default();
     let (refuse, refused) = mpsc::channel(1);
@@ -60,7 +65,7 @@ pub async fn serve(socket: TcpListener, access: Access, client: Client) {
     tokio::join!(
         listener::serve(socket, LIMITS, handshake, router),
         record_denials(&client, refused),
-        scrape(&client, waiters, failovers.subscribe()),
+        scrape(&client, waiters, failovers.subscribe(), pods),
         follow(&client, &failovers),
     );
 }
@@ -84,10 +89,12 @@ async fn scrape(
     client: &Client,
     mut waiters: mpsc::Receiver<Waiter>,
     failovers: watch::Receiver<Vec<Failover>>,
+    pods: watch::Receiver<RefusedPods>,
 ) {
     let mut known = Arc::default();
     while let Some(first) = waiters.recv().await {
-        let scrape = Scrape::take(client, known).await;
+        let mut scrape = Scrape::take(client, known).await;
+        scrape.refused_pods.clone_from(&pods.borrow());
         known = Arc::clone(&scrape.cluster);
         let failovers = failovers.borrow().clone();
         // Rendering a large cluster produces megabytes, and must not block the webhook's

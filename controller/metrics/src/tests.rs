@@ -41,7 +41,14 @@ fn scrape(name: &str, engines: &[(u64, u64)]) -> Scrape {
         has_leader: true,
         snapshots: Vec::new(),
         answers: engines.iter().map(answer).collect(),
+        refused_pods: [("guard", true), ("mover", false)].into(),
     }
+}
+
+#[test]
+fn refused_pods_are_exported_without_a_leader() {
+    let text = Scrape { has_leader: false, ..scrape("v", &[]) }.render(&[]);
+    assert_eq!(lines(&text, "pods_refused"), [r#"{role="guard"} 1"#, r#"{role="mover"} 0"#]);
 }
 
 /// The rest of each line that begins with that name.

@@ -2,6 +2,7 @@
 //!
 //! They have only the fields that Holdfast uses, so never replace a stored object with one of these.
 
+use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::ObjectReference;
 use kube_derive::CustomResource;
 use serde::{Deserialize, Serialize};
@@ -84,4 +85,19 @@ pub struct VolumeGroupSnapshotContentSpec {
 pub struct GroupContentStatus {
     /// The id of the group snapshot, once it is taken.
     pub volume_group_snapshot_handle: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, CustomResource)]
+#[kube(group = "cbt.storage.k8s.io", version = "v1beta1", kind = "SnapshotMetadataService")]
+#[kube(schema = "disabled")]
+#[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
+#[kube(doc = "Where backup tools ask a CSI driver for changed blocks. It has the driver's name.")]
+#[serde(default, rename_all = "camelCase")]
+pub struct SnapshotMetadataServiceSpec {
+    /// `HOST:PORT`.
+    pub address: String,
+    /// The audience of the callers' tokens.
+    pub audience: String,
+    /// The certificate that callers trust, in PEM.
+    pub ca_cert: ByteString,
 }

@@ -1,4 +1,4 @@
-//! The web UI's listening sockets: plain HTTP on loopback only, TLS 1.3 on any other address.
+//! The web UI's listening sockets: plain HTTP on loopback or behind a proxy, and TLS 1.3 otherwise.
 
 use crate::error::StartError;
 use crate::routes::Site;
@@ -47,9 +47,17 @@ impl Listener {
         if certificate.is_none() && !address.ip().is_loopback() {
             return Err(StartError::Exposed(address));
         }
+        Ok(Self { certificate, ..Self::behind_proxy(address).await? })
+    }
+
+    /// Binds any `address` for plain HTTP.
+    ///
+    /// # Errors
+    /// [`StartError::Listen`].
+    pub async fn behind_proxy(address: SocketAddr) -> Result<Self, StartError> {
         let socket =
             listener::bind(address).await.map_err(|error| StartError::Listen(address, error))?;
-        Ok(Self { socket, certificate })
+        Ok(Self { socket, certificate: None })
     }
 
     #[cfg(test)]

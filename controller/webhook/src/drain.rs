@@ -5,6 +5,7 @@
 //! The API server first asks this webhook. It either refuses and says why, or records the drain and
 //! deletes the pod. If the API server gets no answer, the budget refuses while the pod is ready.
 
+mod leader;
 mod record;
 
 use crate::review::{Reply, Request, Review};
@@ -13,7 +14,7 @@ use axum::extract::State;
 use client::Client;
 use core::time::Duration;
 use health::Observer;
-use health::maintenance::may_stop;
+use health::maintenance::{Decision, may_stop};
 use k8s::{CallError, Guards, Published, Versioned, View};
 use k8s_openapi::api::policy::v1::Eviction;
 use k8s_openapi::jiff::Timestamp;
@@ -102,14 +103,29 @@ impl Drains {
         Ok(())
     }
 
+    async fn may_stop(&self, node: &str, record: &Record) -> Decision {
+        let seen = Observer::new(self.cluster.clone()).observe().await;
+        let decision = may_stop(&seen, node, &record.drained);
+        if decision != Decision::Unknown {
+            return decision;
+        }
+        let view = self.seen.borrow().view.clone();
+        let members = view.as_ref().map_or(&seen.cluster.nodes, |(_, view)| &view.cluster.nodes);
+        match leader::sign_of_life(&seen, members).await {
+            Some(sign) => {
+                Decision::Wait(format!("Holdfast's leader did not answer in time, but {sign}"))
+            }
+            None => Decision::Unknown,
+        }
+    }
+
     async fn decide(&self, request: &Request) -> Result<Answer, CallError> {
         let guards = self.guards();
         let Some(guard) = guards.find(&request.name).await? else { return Ok(Answer::Allow(None)) };
         // The order matters. A node that is missing from the record has been uncordoned before the
         // cluster is observed, and the write fails if another drain was allowed since the read.
         let (mut record, stored) = read_record(&guards).await?;
-        let seen = Observer::new(self.cluster.clone()).observe().await;
-        let decision = may_stop(&seen, &guard.node, &record.drained);
+        let decision = self.may_stop(&guard.node, &record).await;
         let answer = record.apply(&guard.node, decision, Timestamp::now().as_second());
         if is_dry_run(request) {
             return Ok(answer);
@@ -159,6 +175,10 @@ pub async fn review_eviction(
     let answer =
         answer.unwrap_or_else(|error| Answer::Refuse(format!("an API call failed: {error}")));
     match answer {
+        // A real eviction finds the guard deleted. In a dry run it would meet the guard's budget instead.
+        Answer::Allow(_) if is_dry_run(&request) => {
+            request.deny(Status::failure("the drain would be allowed", "NotFound").with_code(404))
+        }
         Answer::Allow(warning) => request.allow(warning),
         Answer::Refuse(reason) => {
             let message = format!(

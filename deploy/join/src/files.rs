@@ -27,7 +27,7 @@ pub const CSI_NODE: &str = "csi-node.toml";
 /// The node's key, certificate and trusted CAs.
 pub const CREDENTIALS: &str = "credentials.pem";
 /// Unix socket of the fd store's service.
-const FD_STORE_SOCKET: &str = "fd-store.sock";
+pub(crate) const FD_STORE_SOCKET: &str = "fd-store.sock";
 /// Unix socket of the replicator's control API.
 pub const CONTROL_SOCKET: &str = "control.sock";
 

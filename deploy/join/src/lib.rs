@@ -14,6 +14,7 @@ pub mod cluster;
 pub mod files;
 pub mod handover;
 pub mod inspect;
+pub mod io_uring;
 pub mod leave;
 pub mod network;
 pub mod object;

@@ -7,12 +7,13 @@ use clap::Parser;
 use client::api::{AddNodeRequest, GetClusterResponse, Pool};
 use client::credentials::Credentials;
 use join::files::{self, PoolEntry, control};
+use join::handover::Role;
 use join::inspect::{self, Contents};
 use join::network::Subnet;
 use join::object::Object;
 use join::pool::{Place, Pools, Traits};
 use join::registry::{Candidate, JoinError, Registry};
-use join::{certificate, cluster};
+use join::{certificate, cluster, io_uring};
 use k8s::Kubernetes;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -71,6 +72,9 @@ struct Arguments {
     /// The replicator program, used to read the pool and to format a new one
     #[arg(long, value_name = "PROGRAM", default_value = "/usr/bin/replicator")]
     replicator: PathBuf,
+    /// Allow io_uring for privileged processes, if the kernel allows it for none
+    #[arg(long)]
+    enable_io_uring: bool,
     /// Prepare nothing; keep running and renew the certificate of an already prepared node
     #[arg(long)]
     renew: bool,
@@ -97,7 +101,10 @@ async fn run(arguments: Arguments) -> Result<()> {
     if arguments.renew {
         return renew(&arguments, &ca).await;
     }
-    preflight(&arguments)?;
+    if arguments.enable_io_uring {
+        io_uring::enable_for_privileged(Path::new(io_uring::SYSCTL))?;
+    }
+    preflight(&arguments).await?;
     let data_address = match arguments.storage_network {
         Some(subnet) => subnet.own_address(arguments.address)?,
         None => arguments.address,
@@ -144,6 +151,7 @@ async fn run(arguments: Arguments) -> Result<()> {
             certificate::obtain(&ca, directory, registry.cluster, entry.number).await?;
         if entry.prepared {
             join::update::wait_until_safe(name, &cluster::members(&registry), &credentials).await;
+            join::update::wait_for_fd_store(directory).await;
         }
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.
@@ -226,9 +234,14 @@ async fn scrub_forever(directory: &Path) {
 }
 
 /// Fails if the node lacks something that its replicator needs, and logs all checks.
-fn preflight(arguments: &Arguments) -> Result<()> {
+async fn preflight(arguments: &Arguments) -> Result<()> {
     let mut command = Command::new(&arguments.replicator);
     command.args(["preflight", "--starting", "--frontend", &arguments.frontend]);
+    // After a reboot, the cluster may need the node's replicas and its vote even without a front-end.
+    let is_new = files::read_identity(&arguments.directory)?.is_none();
+    if is_new || Role::new("replicator").is_taken().await {
+        command.arg("--require-frontend");
+    }
     command.arg("--directory").arg(&arguments.directory);
     command.arg("--kubelet-directory").arg(&arguments.kubelet_directory);
     let output = command.stdout(Stdio::from(std::io::stderr())).output();

@@ -37,9 +37,8 @@ storageNetwork: ""
 # Number of nodes that must register before the cluster starts: 1, 3 or 5. auto is 3, or 1 if there are fewer than three nodes.
 initialVoters: auto
 
-# The default StorageClass: holdfast-replicated, holdfast-single or none. auto is none if the cluster has another default,
-# holdfast-single if only one node has a pool, and otherwise holdfast-replicated. `helm template` cannot see the cluster, so there
-# auto is always holdfast-replicated.
+# The default StorageClass: holdfast-replicated, holdfast-single or none. With auto, the controllers choose: none if the cluster has
+# another default, holdfast-single if it has only one node, and otherwise holdfast-replicated.
 defaultClass: auto
 
 # Hand pods with `schedulerName: stork` to the default scheduler. Only for clusters without STORK (docs/from-portworx.md).
@@ -75,6 +74,14 @@ monitoring:
   scheme: https
   # Labels of the PodMonitor and PrometheusRule. kube-prometheus-stack ignores both unless `release` is the name of its Helm release.
   labels: {release: kube-prometheus-stack}
+web:
+  # Publishes the web UI under this name, through an Ingress whose certificate is the Secret holdfast-web (docs/gitops.md).
+  host: ""
+  ingressClassName: ""
+  # Use an HTTPRoute to these Gateways instead, such as [{name: internal, namespace: network, sectionName: https}].
+  parentRefs: []
+  # Of the Ingress or the HTTPRoute.
+  annotations: {}
 admissionPolicies:
   # The ValidatingAdmissionPolicies that only annotate the audit log instead of refusing, such as [holdfast-guards] (docs/security.md).
   auditOnly: []
@@ -113,8 +120,6 @@ upgrade:
   finalize: true
   # How long all nodes must have been healthy on the new release.
   afterSeconds: 600
-  # Also give holdfast-devices the new image. Its pods are replaced only when you delete them.
-  devices: false
 
 # When an outage counts as a failure (docs/failover.md). Required: link < node, and node + disk + reconnect < io.
 timeoutSeconds:
@@ -149,6 +154,8 @@ node:
   priorityClassName: system-node-critical
   # Storage must keep running on a node regardless of its taints. Holdfast's own taint is always tolerated.
   tolerations: [{operator: Exists}]
+  # Where kernel.io_uring_disabled is 2, as on RHEL, set it to 1. Only privileged processes may then use io_uring.
+  enableIoUring: false
 
 # The pods of the Deployment holdfast-controller, which provision volumes and run failover. They are spread over the nodes.
 # The same values apply to holdfast-web, and all but `replicas` to holdfast-ca. Of `affinity`, those two get only nodeAffinity.
@@ -180,8 +187,9 @@ resources:
   fdStore: {requests: {cpu: 1m, memory: 8Mi}}
   nodeSidecars: {requests: {cpu: 1m, memory: 16Mi}}
   controller: {requests: {cpu: 10m, memory: 32Mi}}
-  # The webhooks, the web UI and the metrics. The limit keeps a flood of requests from harming the node.
-  web: {requests: {cpu: 10m, memory: 32Mi}, limits: {memory: 512Mi}}
+  # The webhooks, the web UI and the metrics. The limit keeps a flood of requests from harming the node. With less CPU time, the
+  # webhooks miss their timeouts on a busy node.
+  web: {requests: {cpu: 100m, memory: 32Mi}, limits: {memory: 512Mi}}
   ca: {requests: {cpu: 5m, memory: 16Mi}}
   # csi-controller and the CSI sidecars.
   controllerSidecars: {requests: {cpu: 10m, memory: 32Mi}}

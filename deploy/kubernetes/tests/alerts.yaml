@@ -17,6 +17,8 @@ tests:
   - {series: 'holdfast_volume_replicas_in_sync{volume="gone"}', values: 0+0x30}
   - {series: 'holdfast_job_stalled_seconds{kind="rebuild",subject="short"}', values: 60+60x30}
   - {series: 'holdfast_job_stalled_seconds{kind="move",subject="slow"}', values: 60 120 stale}
+  - {series: 'holdfast_pods_refused{role="guard"}', values: 0+0x8 1+0x21}
+  - {series: 'holdfast_pods_refused{role="mover"}', values: 1 1 0+0x28}
   promql_expr_test:
   - expr: &firing count without (alertstate, severity) (ALERTS{alertstate="firing"})
     eval_time: 8m
@@ -28,6 +30,7 @@ tests:
     - {value: 1, labels: '{alertname="HoldfastVolumeUnavailable",volume="gone"}'}
     - {value: 1, labels: '{alertname="HoldfastVolumeDegraded",volume="short"}'}
     - {value: 1, labels: '{alertname="HoldfastJobStalled",kind="rebuild",subject="short"}'}
+    - {value: 1, labels: '{alertname="HoldfastPodsRefused",role="guard"}'}
 
 - name: I/O and damage
   interval: 1m

@@ -6,8 +6,8 @@ use k8s_openapi::api::admissionregistration::v1::{
     MutatingWebhookConfiguration, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
 };
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Secret, Service, ServiceAccount};
-use k8s_openapi::api::networking::v1::NetworkPolicy;
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, PodSpec, Service, ServiceAccount};
+use k8s_openapi::api::networking::v1::{Ingress, NetworkPolicy};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Role, RoleBinding};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -23,7 +23,8 @@ const DEPLOYMENTS: [&str; 3] = ["holdfast-ca", "holdfast-controller", "holdfast-
 /// The objects for a cluster with snapshots, VolumeAttributesClasses and virtual machines.
 fn documents() -> Vec<Value> {
     documents_with(
-        "--set snapshots.enabled=true,snapshots.groups=true,snapshots.metadata=true,volumeAttributesClasses.enabled=true,virtualMachines.enabled=true",
+        "--set snapshots.enabled=true,snapshots.groups=true,snapshots.metadata=true,volumeAttributesClasses.enabled=true,virtualMachines.enabled=true \
+         --set web.host=holdfast.example,web.ingressClassName=traefik",
     )
 }
 
@@ -97,9 +98,7 @@ fn kubernetes_knows_every_field() {
             "PodTemplate" => known::<k8s_openapi::api::core::v1::PodTemplate>(&document),
             // Kubernetes checks them strictly in every scenario.
             "CustomResourceDefinition" => continue,
-            "Secret" => known::<Secret>(&document),
-            // The scenario with the verifier uses each of its three fields.
-            "SnapshotMetadataService" => continue,
+            "Ingress" => known::<Ingress>(&document),
             "VolumeSnapshotClass" | "VolumeGroupSnapshotClass" => {
                 known::<VolumeSnapshotClass>(&document)
             }
@@ -178,9 +177,11 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-ca", "secrets", "create"),
     ("holdfast-ca", "secrets", "get update"),
     ("holdfast-ca", "signers", "approve sign"),
+    ("holdfast-ca", "snapshotmetadataservices", "create delete get patch"),
     ("holdfast-ca", "subjectaccessreviews", "create"),
     ("holdfast-ca-client", "certificatesigningrequests", "create get"),
     ("holdfast-ca-client", "configmaps", "get"),
+    ("holdfast-controller", "configmaps", "get patch"),
     ("holdfast-controller", "csistoragecapacities", "create delete get list patch update watch"),
     ("holdfast-controller", "leases", "create get update"),
     ("holdfast-controller", "pods", "get"),
@@ -193,6 +194,7 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-failover", "persistentvolumeclaims/status", "patch"),
     ("holdfast-failover", "persistentvolumes", "list patch watch"),
     ("holdfast-failover", "pods", "delete list watch"),
+    ("holdfast-failover", "storageclasses", "patch"),
     ("holdfast-guard", "configmaps", "get patch"),
     ("holdfast-guard", "poddisruptionbudgets", "create list"),
     ("holdfast-guard", "pods", "create"),
@@ -207,6 +209,7 @@ const PERMISSIONS: &[(&str, &str, &str)] = &[
     ("holdfast-observer", "certificatesigningrequests", "create get"),
     ("holdfast-observer", "clusterrolebindings", "list"),
     ("holdfast-observer", "clusters", "view"),
+    ("holdfast-observer", "configmaps", "get"),
     ("holdfast-observer", "deployments", "get"),
     ("holdfast-observer", "leases", "get"),
     ("holdfast-observer", "nodes", "list"),
@@ -345,6 +348,22 @@ fn every_host_privilege_has_a_comment() {
 }
 
 #[test]
+fn rendering_depends_on_nothing_but_the_values() {
+    assert_eq!(documents(), documents());
+    let templates = concat!(env!("CARGO_MANIFEST_DIR"), "/chart/templates");
+    for entry in std::fs::read_dir(templates).unwrap() {
+        let path = entry.unwrap().path();
+        let text = std::fs::read_to_string(&path).unwrap();
+        for function in ["lookup ", ".Capabilities", ".Release.Is", ".Release.Revision"] {
+            assert!(
+                !text.contains(function) || path.ends_with("NOTES.txt"),
+                "{function} in {path:?}"
+            );
+        }
+    }
+}
+
+#[test]
 fn every_object_has_the_app_label() {
     let mut names = BTreeMap::new();
     for document in documents() {
@@ -426,7 +445,8 @@ fn values_replace_their_defaults_everywhere() {
         ("--set resources.replicator.requests.cpu=2", r#""cpu":2"#, "500m"),
         ("--set controller.priorityClassName=own", "priorityClassName: own", "kind: PriorityClass"),
         ("--set networkPolicies.enabled=false", "kind: Service", "kind: NetworkPolicy"),
-        ("--set defaultClass=none", r#"default-class: "false""#, r#"default-class: "true""#),
+        ("--set defaultClass=none", r#"default-class":"false""#, "--default-class"),
+        ("--set web.host=h.example,web.parentRefs[0].name=g", "kind: HTTPRoute", "kind: Ingress"),
     ] {
         let text = generate(arguments).unwrap();
         assert!(text.contains(new) && !text.contains(old), "{arguments}");
@@ -484,8 +504,9 @@ fn typos_and_invalid_values_are_refused_by_name() {
 }
 
 #[test]
-fn values_in_the_installation_guide_are_accepted() {
-    let guide = include_str!("../../../docs/install.md");
+fn values_in_the_guides_are_accepted() {
+    let guide =
+        concat!(include_str!("../../../docs/install.md"), include_str!("../../../docs/gitops.md"));
     let blocks = guide.split("```yaml\n# values.yaml").skip(1);
     let blocks: Vec<_> = blocks.map(|rest| rest.split("```").next().unwrap()).collect();
     assert!(!blocks.is_empty());

@@ -13,7 +13,12 @@ mount -t tmpfs tmpfs /dev/shm
 modules="/usr/lib/uml/modules/$(uname -r)/kernel"
 insmod "$modules/fs/fuse/fuse.ko"
 insmod "$modules/drivers/block/loop.ko" max_loop=4
-insmod "$modules/drivers/block/nbd.ko" nbds_max=4
+# The kernel loads nbd and its NFS client on demand, as on a real node.
+mkdir /run/lib
+ln -s /usr/lib/uml/modules /run/lib/modules
+printf '#!/bin/sh\nexec /sbin/modprobe -d /run "$@"\n' >/run/modprobe
+chmod +x /run/modprobe
+echo /run/modprobe >/proc/sys/kernel/modprobe
 mount -t ext4 /dev/ubda "$2"
 ip link set lo up
 ip addr add "$1" dev vec0
@@ -53,12 +58,6 @@ supervise() {
 programs=${3%/*}
 node=${4%/*}
 if [ -e "$node/csi-node.toml" ]; then
-    # The kernel loads its NFS client on demand, as on a real node.
-    mkdir /run/lib
-    ln -s /usr/lib/uml/modules /run/lib/modules
-    printf '#!/bin/sh\nexec /sbin/modprobe -d /run "$@"\n' >/run/modprobe
-    chmod +x /run/modprobe
-    echo /run/modprobe >/proc/sys/kernel/modprobe
     mount -t fusectl fusectl /sys/fs/fuse/connections
     case "$programs $node" in
         /tmp/* | *" /tmp/"*) mount -t hostfs -o /tmp none /tmp ;;

@@ -5,6 +5,7 @@
 //! its CA is listed. Nodes can therefore rotate in any order.
 
 use crate::ca::{NAME_ATTRIBUTE, SKEW, fingerprint};
+use crate::ciphers::Cipher;
 use crate::error::Error;
 use crate::subject::{Subject, server_name};
 use core::ops::Range;
@@ -13,7 +14,7 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::{
     ResolvesClientCert, Resumption, UnbufferedClientConnection, WebPkiServerVerifier,
 };
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
@@ -23,8 +24,8 @@ use rustls::server::{
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
-    CipherSuite, ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore,
-    ServerConfig, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
+    SignatureScheme,
 };
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -82,12 +83,7 @@ fn refuse(what: impl ToString) -> Error {
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    let mut provider = ring::default_provider();
-    // Prefer AES-128-GCM, which is the fastest suite on CPUs with AES instructions.
-    provider
-        .cipher_suites
-        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
-    Arc::new(provider)
+    Cipher::of_this_processor().provider()
 }
 
 impl TlsIdentity {
@@ -139,6 +135,7 @@ impl TlsIdentity {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::clone(&client_verifier))
             .with_cert_resolver(own_certificates.clone());
+        Cipher::of_this_processor().apply_to(&mut server);
         // Disable session resumption, so that a removed node cannot come back through an old
         // session. A 0.3.0 peer with kernel TLS would also close the connection on a ticket.
         server.send_tls13_tickets = 0;

@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod ca;
+mod ciphers;
 pub mod enrolment;
 mod error;
 pub mod file;
@@ -33,6 +34,7 @@ mod subject;
 mod tests;
 
 pub use ca::{CertificateAuthority, LIFETIME, REQUESTED_USAGES, Request, Terms, USER_SIGNER};
+pub use ciphers::Cipher;
 pub use error::Error;
 pub use handshake_limit::HandshakeLimit;
 pub use identity::{Peer, TlsIdentity};

@@ -17,6 +17,7 @@ pub mod killed;
 pub mod loop_backing;
 pub mod loopdev;
 pub mod media;
+mod module;
 pub mod mountinfo;
 pub mod namespace;
 pub mod nbd;

@@ -65,11 +65,14 @@ pub struct NbdDevice {
     path: PathBuf,
 }
 
-/// Checks that this process can use the driver.
+/// Loads the driver if necessary, and checks that this process can use it.
 ///
 /// # Errors
 /// A message for the user that says what is missing.
 pub fn probe() -> Result<(), String> {
+    if !Path::new("/sys/module/nbd").exists() {
+        crate::module::request("nbd");
+    }
     match Family::open(FAMILY) {
         Ok(_) if Path::new("/sys/block/nbd0").exists() => Ok(()),
         Ok(_) => Err("the nbd driver has no devices; load it with nbds_max above 0".to_owned()),
@@ -79,7 +82,7 @@ pub fn probe() -> Result<(), String> {
         Err(_) if Path::new("/sys/module/nbd").exists() => {
             Err("the nbd driver is reachable only from the host's network namespace".to_owned())
         }
-        Err(_) => Err("the nbd driver is not loaded or not built; try `modprobe nbd`".to_owned()),
+        Err(_) => Err("the nbd driver cannot be loaded; install the modules of this kernel, and check `modprobe nbd`".to_owned()),
     }
 }
 

@@ -1,6 +1,7 @@
 //! Checks the kernel's features by using them, and that Holdfast's ports are free.
 
 use super::check::{Check, Outcome};
+use credentials::Cipher;
 use frontend::select::{FUSE_RESEND_SINCE, Kind, NoFrontend, Selection};
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
@@ -12,8 +13,8 @@ pub(super) fn io_uring<T>(created: io::Result<T>) -> Check {
     let Err(error) = created else { return Outcome::Ok.of("io_uring", "available") };
     let next = match error.kind() {
         ErrorKind::PermissionDenied => {
-            "set the sysctl kernel.io_uring_disabled to 0 or 1, and run Holdfast as root without a \
-             seccomp filter (in a privileged container)"
+            "set the chart value node.enableIoUring=true, or the sysctl kernel.io_uring_disabled to 0 or \
+             1; and run Holdfast as root without a seccomp filter (in a privileged container)"
         }
         ErrorKind::OutOfMemory => "free up memory, or raise the limit of locked memory (ulimit -l)",
         _ => "use Linux 5.11 or newer with CONFIG_IO_URING, without a seccomp filter that hides it",
@@ -22,25 +23,39 @@ pub(super) fn io_uring<T>(created: io::Result<T>) -> Check {
 }
 
 /// Judges the front-end that a node with this `kernel` version has selected. Having none counts as
-/// `severity`.
+/// `severity`, and so does one that every update would break, unless it `is_chosen` by the user.
 pub(super) fn block_devices(
     selected: Result<Selection, NoFrontend>,
     kernel: (u32, u32),
+    is_chosen: bool,
     severity: Outcome,
 ) -> Check {
     let linux = format!("Linux {}.{}", kernel.0, kernel.1);
     let (outcome, detail) = match selected.map(|selection| selection.kind) {
         Ok(Kind::FuseLoop) if kernel < FUSE_RESEND_SINCE => (
-            Outcome::Warning,
+            if is_chosen { Outcome::Warning } else { severity },
             format!(
-                "on {linux}, fuse-loop devices fail when the replicator restarts; run `modprobe \
-                 nbd` and load that module at boot, or use Linux 6.9 or newer"
+                "on {linux}, fuse-loop devices fail when the replicator restarts; install the \
+                 kernel's modules so that `modprobe nbd` works, or use Linux 6.9 or newer"
             ),
         ),
         Ok(kind) => (Outcome::Ok, format!("{} on {linux}", kind.name())),
         Err(error) => (severity, format!("no volume can be attached here ({})", error.missing)),
     };
     outcome.of("block devices", detail)
+}
+
+/// Judges the cipher that suits this processor.
+pub(super) fn processor(cipher: Cipher) -> Check {
+    const NAME: &str = "processor";
+    match cipher {
+        Cipher::AesGcm => Outcome::Ok.of(NAME, "has the instructions for AES-GCM"),
+        Cipher::ChaCha20 => Outcome::Warning.of(
+            NAME,
+            "lacks the instructions for AES-GCM, so replication uses ChaCha20 and more CPU time; give a \
+             virtual machine the CPU type `host`, or one with PCLMULQDQ such as `Westmere`",
+        ),
+    }
 }
 
 /// Attempts an NFS mount without a server. That always fails, but first loads the kernel's module.
@@ -87,8 +102,18 @@ mod tests {
         for (check, outcome, remedy) in [
             (io_uring::<()>(Err(Errno::EPERM.into())), Outcome::Missing, "io_uring_disabled"),
             (io_uring::<()>(Err(Errno::ENOSYS.into())), Outcome::Missing, "CONFIG_IO_URING"),
-            (block_devices(fuse(), (6, 8), Outcome::Missing), Outcome::Warning, "modprobe nbd"),
-            (block_devices(fuse(), (6, 9), Outcome::Missing), Outcome::Ok, ""),
+            (
+                block_devices(fuse(), (6, 8), false, Outcome::Missing),
+                Outcome::Missing,
+                "modprobe nbd",
+            ),
+            (
+                block_devices(fuse(), (6, 8), true, Outcome::Missing),
+                Outcome::Warning,
+                "modprobe nbd",
+            ),
+            (block_devices(fuse(), (6, 9), false, Outcome::Missing), Outcome::Ok, ""),
+            (processor(Cipher::ChaCha20), Outcome::Warning, "CPU type `host`"),
             (nfs_client(Err(Errno::ENODEV)), Outcome::Warning, "modprobe nfsv4"),
             (nfs_client(Err(Errno::EINVAL)), Outcome::Ok, ""),
             (ports(&[listener.local_addr().unwrap().port()]), Outcome::Missing, "ss -ltnp"),

@@ -7,6 +7,7 @@ mod kernel;
 
 use crate::config::{CONTROL_PORT, Config, DATA_PORT};
 use check::{Check, Outcome};
+use credentials::Cipher;
 use directories::View;
 use frontend::select::select;
 use hostio::Ring;
@@ -40,6 +41,9 @@ pub struct Options {
     /// Fail only if the node could not even store replicas and vote
     #[arg(long)]
     starting: bool,
+    /// With --starting, also fail if no volume could be attached
+    #[arg(long)]
+    require_frontend: bool,
     /// Print the checks as JSON, and succeed whatever their outcome
     #[arg(long)]
     json: bool,
@@ -63,10 +67,13 @@ impl Options {
     }
 
     fn checks(&self) -> Vec<Check> {
-        let severity = if self.starting { Outcome::Warning } else { Outcome::Missing };
+        let is_optional = self.starting && !self.require_frontend;
+        let severity = if is_optional { Outcome::Warning } else { Outcome::Missing };
+        let chosen = self.frontend.parse().ok();
         let mut checks = vec![
             kernel::io_uring(Ring::new(2)),
-            kernel::block_devices(select(self.frontend.parse().ok()), kernel_version(), severity),
+            kernel::block_devices(select(chosen), kernel_version(), chosen.is_some(), severity),
+            kernel::processor(Cipher::of_this_processor()),
         ];
         // A node that never uses a shared volume should not load the module at every start.
         if !self.starting {

@@ -201,11 +201,12 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
     }
     // The rules' unit tests use invented series, so check that the real ones exist. A broken
     // path or a stalled job has a series only while it lasts; see data_paths.rs. Only a shared
-    // volume has the third, which the exporter's own tests check.
+    // volume has the third, and only Kubernetes the last; the exporter's own tests check those.
     let transient = [
         "holdfast_data_path_fault",
         "holdfast_job_stalled_seconds",
         "holdfast_volume_share_unserved",
+        "holdfast_pods_refused",
     ];
     for metric in names("holdfast_").filter(|name| !transient.contains(name)) {
         prometheus.finds(metric).await;

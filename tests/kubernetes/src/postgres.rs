@@ -116,14 +116,27 @@ impl<'a> Postgres<'a> {
     /// # Errors
     /// If kubectl fails, or the log lacks one of the two messages.
     pub fn recovery(&self, ordinal: u32) -> Result<(f64, f64)> {
-        let name = format!("pg-{ordinal}");
-        let log = self.cluster.kubectl(&["logs", "-n", self.namespace, &name, "--timestamps"])?;
+        let log = self.log(ordinal)?;
         let at = |text: &str| {
             let line = log.lines().find(|line| line.contains(text))?;
             seconds(line.split(' ').next()?)
         };
         let began = at("starting PostgreSQL").context("no startup message")?;
         Ok((began, at("ready to accept connections").context("no readiness message")?))
+    }
+
+    /// The log of the pod's server, with a timestamp before each line.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn log(&self, ordinal: u32) -> Result<String> {
+        self.cluster.kubectl(&[
+            "logs",
+            "-n",
+            self.namespace,
+            &format!("pg-{ordinal}"),
+            "--timestamps",
+        ])
     }
 
     /// Runs an SQL statement in the pod and returns its result.

@@ -78,7 +78,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("listener", &[]),
     ("resources", &[]),
     ("k8s", &["client", "proto", "csi-common"]),
-    ("ca", &["types", "credentials", "k8s"]),
+    ("ca", &["types", "credentials", "k8s", "resources"]),
     ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
     ("backup-controller", &["types", "client", "csi-common", "health", "k8s", "ca", "resources"]),
     ("webhook", &["client", "health", "k8s", "listener", "types"]),

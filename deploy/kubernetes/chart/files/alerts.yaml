@@ -173,6 +173,13 @@ groups:
     annotations:
       summary: Volume {{ $labels.volume }} has missed a scheduled backup.
       description: Run `kubectl get backupschedules` to see the error.
+  - alert: HoldfastPodsRefused
+    expr: max by (role) (holdfast_pods_refused) == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: Kubernetes refuses Holdfast's {{ $labels.role }} pods.
+      description: Without guards a drain does not wait, and without movers no backup runs. `holdfast status` shows the refusal.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_cluster_up)
     for: 5m

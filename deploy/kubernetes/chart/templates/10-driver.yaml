@@ -1,5 +1,4 @@
 {{- include "holdfast.validate" . }}
-{{- $default := include "holdfast.defaultClass" . }}
 {{- if .Values.createNamespace }}
 apiVersion: v1
 kind: Namespace
@@ -7,6 +6,8 @@ metadata:
   name: {{ .Release.Namespace }}
   # Storage needs devices and mounts; see the comments at each securityContext.
   labels: { {{- include "holdfast.labels" . }}, pod-security.kubernetes.io/enforce: privileged}
+  # It has the keys of the backups.
+  annotations: {{ include "holdfast.keep" . }}
 ---
 {{- end }}
 apiVersion: storage.k8s.io/v1
@@ -29,7 +30,7 @@ kind: StorageClass
 metadata:
   name: holdfast-replicated
   labels: { {{- include "holdfast.labels" . }}}
-  annotations: {storageclass.kubernetes.io/is-default-class: "{{ eq $default "holdfast-replicated" }}"}
+  annotations: {{ include "holdfast.classAnnotations" (list . "holdfast-replicated") }}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
@@ -43,7 +44,7 @@ kind: StorageClass
 metadata:
   name: holdfast-single
   labels: { {{- include "holdfast.labels" . }}}
-  annotations: {storageclass.kubernetes.io/is-default-class: "{{ eq $default "holdfast-single" }}"}
+  annotations: {{ include "holdfast.classAnnotations" (list . "holdfast-single") }}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"

@@ -21,6 +21,9 @@ rules:
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
+{{- if eq .Values.defaultClass "auto" }}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], resourceNames: [holdfast-replicated, holdfast-single], verbs: [patch]}
+{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -68,6 +71,15 @@ rules:
 - {apiGroups: [storage.k8s.io], resources: [csistoragecapacities], verbs: [get, list, watch, create, update, patch, delete]}
 - {apiGroups: [""], resources: [pods], verbs: [get]}
 - {apiGroups: [apps], resources: [replicasets], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-refusals], verbs: [get, patch]}
+---
+# The controllers record here why Kubernetes refuses their guards or movers, for `holdfast status` and the metrics.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-refusals
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -20,7 +20,7 @@ kind: ConfigMap
 metadata:
   name: holdfast-admissions
   # Revocations must last as long as the CA's Secret, which Helm does not delete.
-  annotations: {helm.sh/resource-policy: keep}
+  annotations: {{ include "holdfast.keep" . }}
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 ---
@@ -35,8 +35,10 @@ rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests/approval, certificatesigningrequests/status], verbs: [update]}
 - {apiGroups: [certificates.k8s.io], resources: [signers], resourceNames: [holdfast.dev/node, holdfast.dev/user], verbs: [approve, sign]}
 - {apiGroups: [authorization.k8s.io], resources: [subjectaccessreviews], verbs: [create]}
+# It publishes the certificate of the service for changed blocks, or withdraws that service.
+- {apiGroups: [cbt.storage.k8s.io], resources: [snapshotmetadataservices], resourceNames: [csi.holdfast.dev], verbs: [get, create, patch, delete]}
 ---
-# It keeps its key in one Secret and Prometheus' certificate in another.
+# It keeps its key in one Secret, and the certificates of Prometheus and of that service in two others.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -45,11 +47,11 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions, holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, update]}
 ---
-# The other Deployments request their certificates, and notice a new CA.
+# The other Deployments request their certificates, notice a new CA, and read the refusals.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -65,7 +67,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 rules:
-- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca, holdfast-refusals], verbs: [get]}
 {{- range $role, $accounts := dict "holdfast-ca" (list "holdfast-ca") "holdfast-ca-client" (list "holdfast-controller" "holdfast-web") }}
 {{- range $kind := list "ClusterRole" "Role" }}
 ---
@@ -105,7 +107,7 @@ subjects:
     message: the type must be Opaque
   - expression: >-
       request.userInfo.username.endsWith(":holdfast-ca")
-      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics"]
+      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"]
       : object.metadata.name.matches("^holdfast-(backup|restore)-[0-9a-f]{12}$")
     message: the CA creates only its own Secrets, and the controllers only those of movers
 ---
@@ -114,4 +116,7 @@ subjects:
       - name: ca
         {{- include "holdfast.container" . | nindent 8 }}
         command: [/usr/bin/holdfast-controller, ca, --namespace={{ .Release.Namespace }}, {{ print "--log=" .Values.log | quote }}]
+        {{- if .Values.snapshots.metadata }}
+        args: [--snapshot-metadata]
+        {{- end }}
         resources: {{ toJson .Values.resources.ca }}

@@ -16,6 +16,7 @@ rules:
 - {apiGroups: [""], resources: [nodes, persistentvolumes], verbs: [list]}
 - {apiGroups: [coordination.k8s.io], resources: [leases], resourceNames: [kube-controller-manager, kube-scheduler], verbs: [get]}
 - {apiGroups: [apps], resources: [deployments], resourceNames: [coredns, rke2-coredns-rke2-coredns], verbs: [get]}
+- {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-refusals], verbs: [get]}
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, snapshotschedules], verbs: [get, list]}
 {{- if eq $role "administrator" }}

@@ -11,7 +11,7 @@ data:
     {{ include "holdfast.pools" . }}
 ---
 # The fd store keeps kernel devices open. It has its own pod, so that volumes stay usable while the
-# replicator's pod is replaced. docs/upgrade.md says how to update it.
+# replicator's pod is replaced. While its own pod is replaced, the replicator keeps them.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -20,7 +20,8 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}, app.kubernetes.io/component: devices}
 spec:
   selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: devices}}
-  updateStrategy: {type: {{ include "holdfast.devicesUpdateStrategy" . }}}
+  # Without maxSurge: a new fd store would take the socket from one that still has the devices.
+  updateStrategy: {type: RollingUpdate}
   template:
     metadata:
       labels: {{ include "holdfast.podLabels" (list . "devices") }}
@@ -30,7 +31,7 @@ spec:
       automountServiceAccountToken: false
       containers:
       - name: fd-store
-        image: {{ include "holdfast.devicesImage" . }}
+        image: {{ include "holdfast.image" . }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/fd-store, --socket, {{ $directory }}/fd-store.sock, --grace-seconds, "120"]
@@ -75,7 +76,7 @@ spec:
         imagePullPolicy: {{ .Values.image.pullPolicy }}
         terminationMessagePolicy: FallbackToLogsOnError
         command: [/usr/bin/holdfast-join, --directory, {{ $directory }}, --kubelet-directory, {{ $kubelet }}, --frontend, {{ .Values.frontend }}]
-        args: [--pod-directory, /config]
+        args: [--pod-directory, /config{{ if .Values.node.enableIoUring }}, --enable-io-uring{{ end }}]
         env: &node
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}

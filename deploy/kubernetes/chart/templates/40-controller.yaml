@@ -19,6 +19,9 @@
         {{- if .Values.drainProtection.enabled }}
         - --drain-protection=on
         {{- end }}
+        {{- if eq .Values.defaultClass "auto" }}
+        - --default-class=on
+        {{- end }}
         - --log={{ .Values.log }}
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

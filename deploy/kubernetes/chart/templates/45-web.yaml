@@ -26,6 +26,9 @@ metadata:
         {{- end }}
         # Plain HTTP, only for `kubectl port-forward`.
         - --web=127.0.0.1:7440
+        {{- if .Values.web.host }}
+        - --web-behind-proxy=[::]:7480
+        {{- end }}
         - --web-tls=[::]:7443
         - --web-certificate=/etc/holdfast-web
         - --log={{ .Values.log }}
@@ -33,7 +36,13 @@ metadata:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         resources: {{ toJson .Values.resources.web }}
-        ports: [{name: metrics, containerPort: 7427}, {name: placement, containerPort: 7430}, {name: web, containerPort: 7443}]
+        ports:
+        - {name: metrics, containerPort: 7427}
+        - {name: placement, containerPort: 7430}
+        - {name: web, containerPort: 7443}
+        {{- if .Values.web.host }}
+        - {name: proxied, containerPort: 7480}
+        {{- end }}
         volumeMounts: [{name: web-certificate, mountPath: /etc/holdfast-web, readOnly: true}]
         # The Services send no request to a pod that cannot read the cluster for lack of a certificate.
         startupProbe:
@@ -60,7 +69,11 @@ spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: web}
   # Each pod keeps its own history of volume statistics.
   sessionAffinity: ClientIP
-  ports: [{name: https, port: 443, targetPort: web, appProtocol: https}]
+  ports:
+  - {name: https, port: 443, targetPort: web, appProtocol: https}
+  {{- if .Values.web.host }}
+  - {name: http, port: 80, targetPort: proxied}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole

@@ -59,43 +59,17 @@ parameters: {snapshots_per_volume: "{{ int . }}"}
 {{- end }}
 {{- end }}
 {{- if .Values.snapshots.metadata }}
-{{- $name := "holdfast-snapshot-metadata" }}
-{{- $host := printf "%s.%s.svc" $name .Release.Namespace }}
-{{- $tls := (lookup "v1" "Secret" .Release.Namespace $name).data }}
-{{- if not $tls }}
-{{- $new := genSelfSignedCert $name nil (list $host) 3650 }}
-{{- $tls = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) }}
-{{- end }}
 ---
-apiVersion: v1
-kind: Secret
-metadata:
-  name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  labels: { {{- include "holdfast.labels" . }}}
-type: kubernetes.io/tls
-data: {{ toJson $tls }}
----
+# The CA creates its certificate, and the SnapshotMetadataService through which backup tools find it.
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ $name }}
+  name: holdfast-snapshot-metadata
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 spec:
   selector: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}
   ports: [{port: 443, targetPort: metadata}]
----
-# Backup tools find the service by the driver's name, and trust only this certificate.
-apiVersion: cbt.storage.k8s.io/v1beta1
-kind: SnapshotMetadataService
-metadata:
-  name: csi.holdfast.dev
-  labels: { {{- include "holdfast.labels" . }}}
-spec:
-  address: {{ $host }}:443
-  audience: {{ $host }}
-  caCert: {{ index $tls "tls.crt" }}
 {{- end }}
 {{- else if or .Values.snapshots.groups .Values.snapshots.metadata }}
 {{- fail "snapshots.groups and snapshots.metadata need snapshots.enabled=true" }}

@@ -7,6 +7,7 @@ kind: CustomResourceDefinition
 metadata:
   name: {{ .metadata.name }}
   labels: { {{- include "holdfast.labels" $ }}}
+  annotations: {{ include "holdfast.keep" $ }}
 spec:
   {{- toYaml .spec | nindent 2 }}
 ---

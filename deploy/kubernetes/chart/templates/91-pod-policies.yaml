@@ -3,10 +3,8 @@ so Pod Security protects nothing there. */}}
 
 {{- /* The validations that guards and movers share. The policy defines the variables `pod` and `container`. */}}
 {{- define "holdfast.unprivilegedPod" }}
-  - message: the pod must have one container, with the image {{ include "holdfast.image" . }}
-    expression: >-
-      size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers) &&
-      variables.container.image == "{{ include "holdfast.image" . }}"
+  - message: the pod must have one container
+    expression: size(variables.pod.spec.containers) == 1 && !has(variables.pod.spec.initContainers)
   - message: the pod must have no service account and no token
     expression: >-
       variables.pod.spec.?serviceAccountName.orValue("default") == "default" && !variables.pod.spec.?automountServiceAccountToken.orValue(true)
@@ -141,4 +139,51 @@ so Pod Security protects nothing there. */}}
       (volume.name in ["certificate", "secret"] && has(volume.secret)) ||
       (volume.name == "target" && (has(volume.nfs) || has(volume.persistentVolumeClaim)))) &&
       variables.container.?volumeMounts.orValue([]).all(mount, mount.mountPath == "/" + mount.name)
+{{- end }}
+{{- if or .Values.drainProtection.enabled .Values.backups.enabled }}
+---
+{{- /* Kustomize and mirroring webhooks rename images, but not in an expression. So the image may also be that of the controller itself.
+The parameter is no PodTemplate, because the API server would not watch that kind again after a new installation. */}}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: holdfast-images
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  policyName: holdfast-images
+  validationActions: {{ has "holdfast-images" .Values.admissionPolicies.auditOnly | ternary "[Audit]" "[Deny]" }}
+  # Deny would apply to all users, so the first controller could not be created.
+  paramRef:
+    namespace: {{ .Release.Namespace }}
+    selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
+    parameterNotFoundAction: Allow
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: holdfast-images
+  labels: { {{- include "holdfast.labels" . }}}
+spec:
+  failurePolicy: Fail
+  paramKind: {apiVersion: v1, kind: Pod}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [CREATE]}
+    - {apiGroups: [batch], apiVersions: [v1], resources: [jobs], operations: [CREATE]}
+  matchConditions:
+  - name: is-holdfast
+    expression: request.userInfo.username == "system:serviceaccount:{{ .Release.Namespace }}:holdfast-controller"
+  variables:
+  - name: image
+    expression: >-
+      (request.kind.kind == "Job" ? dyn(object).spec.template : dyn(object)).spec.containers[0].image
+  - name: creator
+    expression: request.userInfo.?extra["authentication.kubernetes.io/pod-name"].orValue([""])[0]
+  validations:
+  - message: the pod must have the image {{ include "holdfast.image" . }}, or that of the controller
+    expression: >-
+      variables.image == "{{ include "holdfast.image" . }}" ||
+      (variables.creator != "" && (params.metadata.name != variables.creator ||
+      params.spec.containers.exists(own, own.name == "controller" && own.image == variables.image)))
 {{- end }}

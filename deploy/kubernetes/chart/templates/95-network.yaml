@@ -1,6 +1,6 @@
 {{- /* Helm renders the last template first, so holdfast.validate would be too late for this. */}}
-{{- if not .Values.networkPolicies }}
-  {{- fail "networkPolicies is missing: --reuse-values drops the defaults of a newer chart; use --reset-then-reuse-values" }}
+{{- if not (and .Values.networkPolicies .Values.web) }}
+  {{- fail "networkPolicies or web is missing: --reuse-values drops the defaults of a newer chart; use --reset-then-reuse-values" }}
 {{- end }}
 {{- if .Values.networkPolicies.enabled }}
 # Closes all ports of Holdfast's pods except those below. A port's name matches only the pods that declare it, so the CA, the guards and
@@ -18,7 +18,7 @@ spec:
   policyTypes: [Ingress]
   ingress:
   {{- range $port := list "placement" "metrics" "web" "metadata" }}
-  - ports: [{port: {{ $port }}}]
+  - ports: [{port: {{ $port }}}{{ if eq $port "web" }}, {port: proxied}{{ end }}]
     {{- with get $.Values.networkPolicies.from $port }}
     from: {{ toJson . }}
     {{- end }}

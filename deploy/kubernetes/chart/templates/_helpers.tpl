@@ -1,4 +1,5 @@
-{{/* Object names do not include the release's name: a CSI driver can be installed only once in a cluster. */}}
+{{/* Object names do not include the release's name: a CSI driver can be installed only once in a cluster.
+No object may depend on the cluster or on chance, because Argo CD and `helm template` must render the same as `helm install`. */}}
 
 {{/* The labels of every object, as the entries of a flow mapping. */}}
 {{- define "holdfast.labels" -}}
@@ -27,59 +28,15 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{ dict "default" (default list .Values.pools.default) "nodes" (default dict .Values.pools.nodes) "zones" (default dict .Values.zones) | toJson }}
 {{- end }}
 
-{{/* The names of the nodes that run Holdfast and of those with a pool, as JSON. Both are empty in `helm template`. */}}
-{{- define "holdfast.nodes" -}}
-{{- $all := list }}
-{{- $storage := list }}
-{{- range $node := (lookup "v1" "Node" "" "").items }}
-  {{- $selected := true }}
-  {{- range $key, $value := $.Values.nodeSelector }}
-    {{- $selected = and $selected (hasKey $node.metadata.labels $key) (eq (get $node.metadata.labels $key) $value) }}
-  {{- end }}
-  {{- if $selected }}
-    {{- $all = append $all $node.metadata.name }}
-    {{- if dig $node.metadata.name $.Values.pools.default (default dict $.Values.pools.nodes) }}
-      {{- $storage = append $storage $node.metadata.name }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- dict "all" $all "storage" $storage | toJson }}
+{{/* The annotations of a StorageClass. Takes (list ROOT NAME). With defaultClass=auto, the controllers write this one. */}}
+{{- define "holdfast.classAnnotations" -}}
+{{- $default := (first .).Values.defaultClass }}
+{{- ternary dict (dict "storageclass.kubernetes.io/is-default-class" (eq $default (last .) | toString)) (eq $default "auto") | toJson }}
 {{- end }}
 
-{{/* `defaultClass`, with auto resolved. */}}
-{{- define "holdfast.defaultClass" -}}
-{{- $class := .Values.defaultClass }}
-{{- if eq $class "auto" }}
-  {{- $class = eq (len (include "holdfast.nodes" . | fromJson).storage) 1 | ternary "holdfast-single" "holdfast-replicated" }}
-  {{- range (lookup "storage.k8s.io/v1" "StorageClass" "" "").items }}
-    {{- $isDefault := dig "annotations" "storageclass.kubernetes.io/is-default-class" "" .metadata | eq "true" }}
-    {{- if and $isDefault (not (has .metadata.name (list "holdfast-single" "holdfast-replicated"))) }}
-      {{- $class = "none" }}
-    {{- end }}
-  {{- end }}
-{{- end }}
-{{- $class }}
-{{- end }}
-
-{{/* An upgrade leaves the fd stores running, unless it corrects an installation in which they are useless. */}}
-{{- define "holdfast.devicesUpdateStrategy" -}}
-{{- $useless := false }}
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-devices" }}
-  {{- $useless = or (not .status.numberReady) (ne (first .spec.template.spec.volumes).hostPath.path (clean $.Values.directory)) }}
-{{- end }}
-{{- ternary "RollingUpdate" "OnDelete" $useless }}
-{{- end }}
-
-{{/* Running fd stores keep their tag. Helm 4's --wait would otherwise wait for pods that are never replaced. */}}
-{{- define "holdfast.devicesImage" -}}
-{{- $image := include "holdfast.image" . }}
-{{- with lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-devices" }}
-  {{- $running := (first .spec.template.spec.containers).image }}
-  {{- if and .status.numberReady (not $.Values.upgrade.devices) (hasPrefix (print $.Values.image.repository ":") $running) }}
-    {{- $image = $running }}
-  {{- end }}
-{{- end }}
-{{- $image }}
+{{/* The annotations of an object that Helm, Argo CD and Flux must leave to `holdfast uninstall`. */}}
+{{- define "holdfast.keep" -}}
+{helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
 {{- end }}
 
 {{/* Refuses the invalid values that the schema cannot express. */}}
@@ -117,14 +74,6 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{- with .Values.timeoutSeconds }}
   {{- if or (ge (int .link) (int .node)) (ge (add .node .disk .reconnect) (int .io)) }}
     {{- fail (printf "timeoutSeconds: %s is not accepted; accepted: link < node, and node + disk + reconnect < io" (toJson .)) }}
-  {{- end }}
-{{- end }}
-{{- $running := lookup "apps/v1" "DaemonSet" .Release.Namespace "holdfast-node" }}
-{{- if dig "status" "numberReady" 0 $running }}
-  {{- range $running.spec.template.spec.volumes }}
-    {{- if and (eq .name "directory") (ne .hostPath.path $directory) }}
-      {{- fail (printf "directory: the nodes' data are in %s; to use %s, run `holdfast uninstall` and move them first" .hostPath.path $directory) }}
-    {{- end }}
   {{- end }}
 {{- end }}
 {{- end }}

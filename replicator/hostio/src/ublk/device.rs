@@ -86,6 +86,9 @@ pub struct UblkDevice {
 /// # Errors
 /// A message for the user that says what is missing.
 pub fn probe() -> Result<(), String> {
+    if !std::path::Path::new("/sys/module/ublk_drv").exists() {
+        crate::module::request("ublk_drv");
+    }
     match features() {
         Ok(has) if has & REQUIRED_FEATURES == REQUIRED_FEATURES => Ok(()),
         Ok(has) => Err(format!(
@@ -93,7 +96,7 @@ pub fn probe() -> Result<(), String> {
             REQUIRED_FEATURES & !has
         )),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Err("the ublk driver is not loaded or not built; try `modprobe ublk_drv`".to_owned())
+            Err("the ublk driver cannot be loaded; install the modules of this kernel, and check `modprobe ublk_drv`".to_owned())
         }
         Err(error) => Err(format!("{}: {error}", control::PATH)),
     }

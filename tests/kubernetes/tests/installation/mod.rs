@@ -1,8 +1,11 @@
 //! Installs Holdfast with Helm, as docs/install.md describes. Each scenario needs a bare lab cluster
 //! of its own shape, which `scripts/kubernetes-installation` creates.
 
+mod gitops;
+mod reconciler;
 mod shared;
 mod small;
 mod support;
 mod unusual;
 mod upgrade;
+mod values;

@@ -16,7 +16,7 @@ fn small_cluster_works_with_the_defaults() {
     let notes = lab.run(&helm(&format!("--wait --timeout 10m --set-json 'pools.default={POOL}'")));
     assert!(notes.contains(warning));
     lab.ready(nodes);
-    assert_eq!(lab.default_classes(), class);
+    lab.has_default_class(class);
     let namespace = Namespace::new(&lab.0, "holdfast-e2e-small").unwrap();
     let postgres = Postgres::start(&lab.0, &namespace, &Spec { class, ..Spec::default() }).unwrap();
     postgres.sql(0, "create table rows as select 1").unwrap();

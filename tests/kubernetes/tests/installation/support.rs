@@ -57,9 +57,10 @@ impl Lab {
         self.says("kubectl holdfast status", &format!("healthy: {nodes} of {nodes}"));
     }
 
-    /// The names of the default StorageClasses.
-    pub fn default_classes(&self) -> String {
-        self.run("kubectl get storageclasses | awk '/(default)/ { print $1 }'").trim().to_owned()
+    /// Waits until `class` is the only default StorageClass.
+    pub fn has_default_class(&self, class: &str) {
+        let defaults = "echo \"[$(kubectl get storageclasses | awk '/(default)/ { print $1 }')]\"";
+        self.says(defaults, &format!("[{class}]"));
     }
 }
 

@@ -72,9 +72,11 @@ fn status_guides_the_installation(lab: &Lab) {
         assert_eq!(member["pools"][0].is_null(), member["name"] == "n3", "{member}");
     }
     lab.says(&format!("faults/in n1 ls {DIRECTORY}"), "fd-store.sock");
-    assert_eq!(lab.default_classes(), "local-path");
+    lab.has_default_class("local-path");
     let refused = lab.try_run(&helm("--set directory=/var/elsewhere")).unwrap_err();
     assert!(refused.contains("move them first"), "{refused}");
+    let refused = lab.try_run(&format!("helm uninstall holdfast -n {SYSTEM}")).unwrap_err();
+    assert!(refused.contains("run `holdfast uninstall"), "{refused}");
 }
 
 fn controllers_listen_on_ipv6(lab: &Lab) {

@@ -1,7 +1,7 @@
 //! The pods and Jobs that the controllers may create. Each refused one differs from the chart's template
 //! in a single field.
 
-use super::stage::Expected::{Allowed, Policy};
+use super::stage::Expected::{self, Allowed, Policy};
 use super::stage::Stage;
 use super::tokens::Actor;
 use kubernetes::fixture::SYSTEM;
@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 const CONTAINER: &str = "/spec/containers/0";
 const SECURITY: &str = "/spec/containers/0/securityContext";
+const OTHER_IMAGE: &str = "create a pod or a Job with another image than its own";
+const IMAGE_POLICY: Expected = Policy("holdfast-images", "must have the image");
 
 /// The JSON pointer of an object in a pod, the fields to set in it, and a part of the refusal.
 type Change = (&'static str, Value, &'static str);
@@ -30,7 +32,6 @@ fn common_changes() -> Vec<Change> {
         ("/spec", json!({ "serviceAccountName": "holdfast-ca" }), "no service account"),
         ("/spec", json!({ "initContainers": [{ "name": "a", "image": "a" }] }), "one container"),
         ("/spec", json!({ "imagePullSecrets": [{ "name": "holdfast-ca" }] }), "own Secrets"),
-        (CONTAINER, json!({ "image": "other" }), "with the image"),
         (CONTAINER, json!({ "command": ["true"] }), "the pod must run"),
         (CONTAINER, json!({ "lifecycle": { "postStart": command } }), "no hook"),
         (CONTAINER, json!({ "readinessProbe": command }), "no hook"),
@@ -67,10 +68,11 @@ fn guards(stage: &mut Stage) {
         ("/metadata", json!({ "ownerReferences": [owner] }), "owner of a guard"),
         ("/metadata/labels", json!({ "app.kubernetes.io/component": "web" }), "the label"),
     ]);
-    let attempt = "create a pod with privileges, volumes, the CA's Secret, or another account, image, command or label";
+    let attempt = "create a pod with privileges, volumes, the CA's Secret, or another account, command or label";
     for (pointer, fields, reason) in changes {
         actor.create(attempt, Policy("holdfast-guards", reason), &changed(&pod, pointer, &fields));
     }
+    actor.create(OTHER_IMAGE, IMAGE_POLICY, &with_other_image(&pod));
 }
 
 fn movers(stage: &mut Stage) {
@@ -96,11 +98,14 @@ fn movers(stage: &mut Stage) {
         ("/spec", json!({ "automountServiceAccountToken": true }), "no token"),
         ("/metadata", json!({ "annotations": { "example.com/a": "b" } }), "podAnnotations"),
     ]);
-    let attempt = "create a Job with privileges, host access, a token, the CA's Secret, or another image or command";
+    let attempt =
+        "create a Job with privileges, host access, a token, the CA's Secret, or another command";
     for (pointer, fields, reason) in changes {
         let job = job(&changed(&pod, pointer, &fields));
         actor.create(attempt, Policy("holdfast-movers", reason), &job);
     }
+
+    actor.create(OTHER_IMAGE, IMAGE_POLICY, &job(&with_other_image(&pod)));
 
     pod["metadata"]["labels"]["app.kubernetes.io/component"] = json!("web");
     let refused = Policy("holdfast-jobs", "label of a mover");
@@ -116,6 +121,10 @@ fn changed(pod: &Value, pointer: &str, fields: &Value) -> Value {
     let object = pod.pointer_mut(pointer).and_then(Value::as_object_mut).expect(pointer);
     object.extend(fields.as_object().unwrap().clone());
     pod
+}
+
+fn with_other_image(pod: &Value) -> Value {
+    changed(pod, CONTAINER, &json!({ "image": "other" }))
 }
 
 fn job(pod: &Value) -> Value {

@@ -1,0 +1,123 @@
+{{- /* These policies refuse, by whatever route it is applied, a change that would take storage from running pods
+(docs/decisions/0129-installed-from-git.md). No policy can refuse the deletion of a policy, but a finalizer keeps it in effect. */}}
+
+{{- /* A policy up to its matchConstraints, and its binding. It is checked once for each parameter, so it is lifted when there is none.
+Takes (list ROOT NAME SELECTOR). */}}
+{{- define "holdfast.lastingPolicy" -}}
+{{- $root := first . }}
+{{- $name := index . 1 }}
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ $name }}
+  labels: { {{- include "holdfast.labels" $root }}}
+  annotations: {{ include "holdfast.keep" $root }}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  policyName: {{ $name }}
+  validationActions: {{ has $name $root.Values.admissionPolicies.auditOnly | ternary "[Audit]" "[Deny]" }}
+  paramRef: {selector: {{ last . }}, parameterNotFoundAction: Allow}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ $name }}
+  labels: { {{- include "holdfast.labels" $root }}}
+  annotations: {{ include "holdfast.keep" $root }}
+  finalizers: [holdfast.dev/run-holdfast-uninstall]
+spec:
+  # It guards against mistakes, and must not stand in the way of a repair.
+  failurePolicy: Ignore
+{{- end }}
+
+{{- $core := "holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner" }}
+# `helm uninstall` creates and deletes this object first. The policy below refuses that, so Helm stops before it has removed anything.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: holdfast-uninstall-check
+  namespace: {{ .Release.Namespace }}
+  labels: { {{- include "holdfast.labels" . }}}
+  annotations: {helm.sh/hook: pre-delete, helm.sh/hook-delete-policy: "before-hook-creation,hook-succeeded"}
+---
+# Kubelet gives a node this label when the driver first runs there, and `holdfast uninstall` removes it.
+{{- include "holdfast.lastingPolicy" (list . "holdfast-installation" "{matchExpressions: [{key: holdfast.dev/node, operator: Exists}]}") }}
+  paramKind: {apiVersion: v1, kind: Node}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}}
+    resourceRules:
+    - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets], resourceNames: [holdfast-node, holdfast-devices], operations: [UPDATE]}
+    - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets, deployments], resourceNames: [{{ $core }}], operations: [DELETE]}
+    - {apiGroups: [rbac.authorization.k8s.io], apiVersions: [v1], resources: ["*"], resourceNames: [{{ $core }}], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [serviceaccounts], resourceNames: [{{ $core }}], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [holdfast-pools, holdfast-uninstall-check], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
+    - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
+  matchConditions:
+  # Helm could not upgrade a release whose record says that it is being uninstalled.
+  - name: is-no-other-secret
+    expression: >-
+      request.kind.kind != "Secret" || (object.metadata.name.startsWith("sh.helm.release.v1.{{ .Release.Name }}.") &&
+      object.metadata.?labels.status.orValue("") == "uninstalling")
+  variables:
+  - name: isRemoval
+    expression: request.operation == "DELETE" || request.kind.kind == "Secret"
+  # The pod before and after the update.
+  - name: pods
+    expression: "[dyn(oldObject).spec.template.spec, dyn(object).spec.template.spec]"
+  - name: directories
+    expression: variables.pods.map(pod, pod.volumes.filter(volume, volume.name == "directory")[0].hostPath.path)
+  - name: labels
+    expression: params.metadata.labels
+  - name: isSelected
+    expression: >-
+      variables.pods.map(pod, pod.?nodeSelector.orValue({}).all(key, variables.labels[?key] == optional.of(pod.nodeSelector[key])) &&
+      pod.?affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms.orValue([{}]).exists(term,
+      term.?matchExpressions.orValue([]).all(rule, rule.operator in ["Gt", "Lt"] || (rule.operator in ["In", "Exists"]) ==
+      (rule.key in variables.labels && (!has(rule.values) || variables.labels[rule.key] in rule.values)))))
+  # Kubernetes itself adds tolerations for its own taints.
+  - name: taints
+    expression: >-
+      dyn(params).spec.?taints.orValue([]).filter(taint, taint.effect != "PreferNoSchedule" && !taint.key.startsWith("node.kubernetes.io/"))
+  - name: isTolerated
+    expression: >-
+      variables.pods.map(pod, variables.taints.all(taint, pod.?tolerations.orValue([]).exists(toleration,
+      toleration.?key.orValue(taint.key) == taint.key && toleration.?effect.orValue(taint.effect) == taint.effect &&
+      (toleration.?operator.orValue("") == "Exists" || toleration.?value.orValue("") == taint.?value.orValue("")))))
+  - name: mayLeave
+    expression: variables.isRemoval || params.spec.?unschedulable.orValue(false)
+  validations:
+  - expression: "!variables.isRemoval"
+    message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace {{ .Release.Namespace }}` first
+  - expression: variables.isRemoval || variables.directories[0] == variables.directories[1]
+    messageExpression: >-
+      "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
+      ", run `holdfast uninstall` and move them first"
+  - expression: variables.mayLeave || !variables.isSelected[0] || variables.isSelected[1]
+    messageExpression: >-
+      "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
+      "; label that node, or drain it first"
+  - expression: variables.mayLeave || !variables.isTolerated[0] || variables.isTolerated[1]
+    messageExpression: >-
+      "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
+      "; tolerate the taints of that node, or drain it first"
+{{- if .Values.backups.enabled }}
+---
+{{- include "holdfast.lastingPolicy" (list . "holdfast-backup-targets" "{}") }}
+  paramKind: {apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget}
+  matchConstraints:
+    namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}}
+    resourceRules:
+    - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
+    - apiGroups: [apiextensions.k8s.io]
+      apiVersions: [v1]
+      resources: [customresourcedefinitions]
+      resourceNames: [{{ range $index, $definition := .Files.Get "files/definitions.json" | mustFromJson }}{{ if $index }}, {{ end }}{{ $definition.metadata.name }}{{ end }}]
+      operations: [DELETE]
+  validations:
+  - expression: "false"
+    messageExpression: >-
+      "BackupTarget " + params.metadata.name + " would be lost, with its schedules or its key; " +
+      "save its Secret, and run `kubectl delete backuptarget " + params.metadata.name + "` first"
+{{- end }}

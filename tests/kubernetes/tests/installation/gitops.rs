@@ -1,0 +1,137 @@
+//! The mistakes that a commit can make, and the routes by which Holdfast can be removed (docs/gitops.md).
+//! The steps share one cluster.
+
+use super::reconciler::{APPLY, Commit, Witness, install};
+use super::support::Lab;
+use kubernetes::drain::wait_for_guards;
+use kubernetes::fixture::{Namespace, SYSTEM};
+
+const MIRROR: &str = "mirror.example/holdfast";
+const TARGET: &str = "{apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget, metadata: {name: offsite}, \
+                      spec: {secretName: offsite, url: 's3:http://127.0.0.1:1/bucket'}}";
+
+#[test]
+fn no_commit_takes_storage_from_a_database() {
+    let Some(lab) = Lab::find("no_commit_takes_storage_from_a_database") else { return };
+    lab.run(&format!(
+        "for node in n1 n2 n3; do faults/in $node ctr -n k8s.io images tag localhost/holdfast:0.4.0 {MIRROR}:0.4.0; done"
+    ));
+    let commit = Commit {
+        values: "--set web.host=holdfast.example".to_owned(),
+        kustomization: format!("images: [{{name: localhost/holdfast, newName: {MIRROR}}}]"),
+    };
+    install(&lab, &commit);
+    lab.has_default_class("holdfast-replicated");
+    wait_for_guards(&lab.0).unwrap();
+    let namespace = Namespace::new(&lab.0, "holdfast-e2e-gitops").unwrap();
+    let witness = Witness::start(&lab, &namespace);
+
+    lab.run(
+        "kubectl drain n1 --ignore-daemonsets --delete-emptydir-data --dry-run=server --timeout=5m \
+             --pod-selector=app.kubernetes.io/component=guard",
+    );
+    proxy_reaches_the_web_page(&lab);
+    harmful_values_are_refused(&lab, &commit);
+    removal_is_refused(&lab);
+    witness.assert_undisturbed("the refused commits");
+    lab.run(&commit.reconciliation());
+    lab.ready(3);
+    refused_guards_are_reported(&lab);
+
+    witness.assert_undisturbed("all commits");
+    witness.finish();
+    removal_keeps_the_backup_target(&lab);
+}
+
+fn refuses(lab: &Lab, commands: &str, reason: &str) {
+    let refusal = lab.try_run(commands).unwrap_err();
+    println!("{refusal}");
+    assert!(refusal.contains(reason), "{commands}: no {reason:?}");
+}
+
+fn proxy_reaches_the_web_page(lab: &Lab) {
+    let service = lab.0.get(&["service", "holdfast-web", "-n", SYSTEM]).unwrap();
+    let address = service["spec"]["clusterIP"].as_str().unwrap();
+    let request = format!(
+        "exec 3<>/dev/tcp/{address}/80; printf \"GET / HTTP/1.0\\r\\n\\r\\n\" >&3; head -1 <&3"
+    );
+    lab.says(&format!("faults/in n1 bash -c '{request}'"), "200 OK");
+}
+
+fn harmful_values_are_refused(lab: &Lab, commit: &Commit) {
+    lab.run("kubectl taint node n2 example.com/reserved:NoSchedule");
+    for (values, reason) in [
+        (
+            "--set directory=/var/lib/elsewhere",
+            "directory: the nodes' data are in /var/lib/holdfast",
+        ),
+        ("--set nodeSelector.storage=here", "nodeSelector: the new selector"),
+        (
+            "--set-json 'node.tolerations=[]'",
+            "node.tolerations: the new list would take Holdfast off node n2",
+        ),
+    ] {
+        refuses(lab, &commit.with_values(values).reconciliation(), reason);
+    }
+    lab.run("kubectl taint node n2 example.com/reserved-");
+
+    let rule = r#"{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["n3"]}"#;
+    let required = format!(
+        r#"{{"requiredDuringSchedulingIgnoredDuringExecution": {{"nodeSelectorTerms": [{{"matchExpressions": [{rule}]}}]}}}}"#
+    );
+    let patch = format!(
+        r#"{{"spec": {{"template": {{"spec": {{"affinity": {{"nodeAffinity": {required}}}}}}}}}}}"#
+    );
+    let exclude =
+        format!("kubectl patch daemonset holdfast-node -n {SYSTEM} --dry-run=server -p '{patch}'");
+    refuses(lab, &exclude, "off node n3");
+    lab.run("kubectl cordon n3");
+    lab.says(&exclude, "patched");
+    lab.run("kubectl uncordon n3");
+}
+
+fn removal_is_refused(lab: &Lab) {
+    let reason = "run `holdfast uninstall";
+    refuses(lab, &prune_all(), reason);
+    refuses(lab, &format!("kubectl delete namespace {SYSTEM}"), reason);
+    // The first deletion also reaches the policy.
+    for _ in 0..2 {
+        refuses(lab, "kubectl delete --ignore-not-found -f git/objects.yaml >/dev/null", reason);
+    }
+}
+
+/// kubectl wants at least one object.
+fn prune_all() -> String {
+    format!(
+        "echo '{{apiVersion: v1, kind: ConfigMap, metadata: {{name: left}}}}' | sed '1i ---' | {APPLY} -f -"
+    )
+}
+
+fn refused_guards_are_reported(lab: &Lab) {
+    lab.run(&format!("kubectl create quota full -n {SYSTEM} --hard=pods=1"));
+    lab.says("kubectl holdfast status", "no guard pod can be created");
+    lab.run(&format!("kubectl delete quota full -n {SYSTEM}"));
+    lab.ready(3);
+}
+
+fn removal_keeps_the_backup_target(lab: &Lab) {
+    lab.run(&format!("kubectl create secret generic offsite -n {SYSTEM} --from-literal=key=kept"));
+    lab.0.kubectl_with(&["apply", "-f", "-"], &format!("---\n{TARGET}")).unwrap();
+    lab.run("kubectl holdfast uninstall");
+    refuses(
+        lab,
+        "kubectl delete --ignore-not-found -f git/objects.yaml",
+        "BackupTarget offsite would be lost",
+    );
+    lab.run(&format!("kubectl get backuptarget/offsite secret/offsite -n {SYSTEM}"));
+
+    lab.run(&format!(
+        "kubectl delete backuptarget/offsite secret/offsite secret/git -n {SYSTEM}
+         kubectl holdfast uninstall --image {MIRROR}:0.4.0"
+    ));
+    let kinds = "crds,namespaces,validatingadmissionpolicies,validatingadmissionpolicybindings";
+    assert_eq!(
+        lab.run(&format!("kubectl get {kinds} -l app.kubernetes.io/name=holdfast -o name")),
+        ""
+    );
+}

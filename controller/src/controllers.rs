@@ -3,8 +3,9 @@
 
 use crate::bindings::record_bindings;
 use crate::claims::ClaimsService;
+use crate::default_class::{self, DefaultClass};
 use crate::process::{CERTIFICATES, Switch, supervise};
-use crate::{default_class, refusals};
+use crate::refusals;
 use anyhow::{Context as _, Result, ensure};
 use client::Client;
 use client::credentials::Subject;
@@ -52,9 +53,9 @@ csi_common::controller_settings! { Settings {
     /// Keep a guard pod on each node. Requires --namespace [default: off]
     #[arg(long, value_name = "on|off")]
     drain_protection: Switch,
-    /// Make one of the chart's StorageClasses the default, unless another class is [default: off]
-    #[arg(long, value_name = "on|off")]
-    default_class: Switch,
+    /// Which of the chart's StorageClasses to mark as the default [default: leave them alone]
+    #[arg(long, value_name = "CLASS")]
+    default_class: DefaultClass,
     /// Name of this node in Kubernetes and Holdfast. The failover controller on the Raft leader's
     /// node acts first.
     #[arg(long, value_name = "NAME")]
@@ -134,8 +135,8 @@ async fn start(settings: Settings) -> Result<Router> {
     let seen = failover.subscribe();
     supervise("failover", failover.run());
     tokio::spawn(record_bindings(seen.clone(), client.clone()));
-    if settings.default_class == Some(Switch::On) {
-        tokio::spawn(default_class::maintain(seen.clone()));
+    if let Some(setting) = settings.default_class {
+        tokio::spawn(default_class::maintain(seen.clone(), setting));
     }
     if let Some(namespace) = settings.namespace {
         let roles =

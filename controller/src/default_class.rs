@@ -1,9 +1,10 @@
-//! Chooses the default StorageClass for the chart's `defaultClass=auto`. The chart cannot, because it must
-//! render the same on every cluster.
+//! Marks the default StorageClass. The chart cannot choose it, because it must render the same on every cluster.
 
+use clap::ValueEnum;
 use core::time::Duration;
 use k8s::{CallError, Kubernetes, Published};
 use k8s_openapi::api::storage::v1::StorageClass;
+use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -12,13 +13,36 @@ const IS_DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 const REPLICATED: &str = "holdfast-replicated";
 const SINGLE: &str = "holdfast-single";
 
+/// The chart's value `defaultClass`.
+#[derive(Clone, Copy, Debug, Deserialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum DefaultClass {
+    Auto,
+    HoldfastReplicated,
+    HoldfastSingle,
+    None,
+}
+
+impl DefaultClass {
+    /// `nodes` counts those of Kubernetes. Counting pools would give claims one replica while nodes still join.
+    fn choose(self, classes: &[StorageClass], nodes: usize) -> Option<&'static str> {
+        match self {
+            Self::Auto if classes.iter().any(|class| is_default(class) && !is_own(class)) => None,
+            Self::Auto if nodes == 1 => Some(SINGLE),
+            Self::Auto | Self::HoldfastReplicated => Some(REPLICATED),
+            Self::HoldfastSingle => Some(SINGLE),
+            Self::None => None,
+        }
+    }
+}
+
 /// Keeps the annotation of the chart's two classes current. Never returns.
-pub async fn maintain(mut seen: watch::Receiver<Published>) {
+pub async fn maintain(mut seen: watch::Receiver<Published>, setting: DefaultClass) {
     while seen.changed().await.is_ok() {
         let Published { kubernetes, view: Some((_, view)) } = seen.borrow().clone() else {
             continue;
         };
-        if let Err(error) = reconcile(&kubernetes, view.nodes.len()).await
+        if let Err(error) = reconcile(&kubernetes, setting, view.nodes.len()).await
             && !error.is_conflict()
         {
             tracing::warn!(%error, "cannot choose the default StorageClass");
@@ -27,10 +51,14 @@ pub async fn maintain(mut seen: watch::Receiver<Published>) {
     }
 }
 
-async fn reconcile(kubernetes: &Kubernetes, nodes: usize) -> Result<(), CallError> {
+async fn reconcile(
+    kubernetes: &Kubernetes,
+    setting: DefaultClass,
+    nodes: usize,
+) -> Result<(), CallError> {
     let api = kubernetes.all::<StorageClass>();
     let classes = api.list_without_gaps().await?;
-    let chosen = choose(&classes, nodes);
+    let chosen = setting.choose(&classes, nodes);
     for class in classes.iter().filter(|class| is_own(class)) {
         let wanted = class.metadata.name.as_deref() == chosen;
         if is_default(class) != wanted {
@@ -41,14 +69,6 @@ async fn reconcile(kubernetes: &Kubernetes, nodes: usize) -> Result<(), CallErro
         }
     }
     Ok(())
-}
-
-/// `nodes` counts those of Kubernetes. Counting pools would give claims one replica while nodes still join.
-fn choose(classes: &[StorageClass], nodes: usize) -> Option<&'static str> {
-    if classes.iter().any(|class| is_default(class) && !is_own(class)) {
-        return None;
-    }
-    Some(if nodes == 1 { SINGLE } else { REPLICATED })
 }
 
 fn is_own(class: &StorageClass) -> bool {

@@ -121,6 +121,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: holdfast-refusals
+  # It reports a prune that was refused halfway.
+  annotations: {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
   namespace: holdfast-system
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
@@ -166,12 +168,12 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/10-driver.yaml
+# The controllers mark the default class.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
-  annotations: {}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
@@ -186,7 +188,6 @@ kind: StorageClass
 metadata:
   name: holdfast-single
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
-  annotations: {}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"
@@ -850,6 +851,7 @@ rules:
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
+# To mark the default class.
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], resourceNames: [holdfast-replicated, holdfast-single], verbs: [patch]}
 ---
 # Source: holdfast/templates/20-rbac.yaml
@@ -1127,7 +1129,7 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata-tls], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions, holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, update]}
 ---
@@ -1143,7 +1145,7 @@ rules:
 ---
 # Source: holdfast/templates/27-node-rbac.yaml
 # A node uses the registry, in which nodes agree on their IDs and the initial voters, and reads the
-# CA's fingerprint and the number of nodes. RBAC cannot restrict `create` to a name.
+# CA's fingerprint, the number of nodes and the progress of an update. RBAC cannot restrict `create` to a name.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -1154,7 +1156,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
-- {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node, holdfast-devices], verbs: [get]}
 ---
 # Source: holdfast/templates/28-relay.yaml
 # Lets a user's `holdfast` reach the nodes through one of their pods (docs/operating.md). Any other command in
@@ -1588,7 +1590,7 @@ spec:
         - --backups=on
         - --node-name=$(NODE_NAME)
         - --drain-protection=on
-        - --default-class=on
+        - --default-class=auto
         - --log=info
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
@@ -1925,7 +1927,7 @@ spec:
     message: the type must be Opaque
   - expression: >-
       request.userInfo.username.endsWith(":holdfast-ca")
-      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"]
+      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata-tls"]
       : object.metadata.name.matches("^holdfast-(backup|restore)-[0-9a-f]{12}$")
     message: the CA creates only its own Secrets, and the controllers only those of movers
 ---
@@ -2110,7 +2112,7 @@ spec:
       (oldObject != null && object.metadata.?annotations[key] == oldObject.metadata.?annotations[key]))
   - message: the PersistentVolume must not refer to one of Holdfast's own Secrets
     expression: >-
-      variables.secrets.all(secret, secret["namespace"] != "holdfast-system" || !secret.name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+      variables.secrets.all(secret, secret["namespace"] != "holdfast-system" || !secret.name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-tls$|-token|-dockercfg)|^sh[.]helm[.]"))
   - message: the volume's Secret must be in Holdfast's namespace, in that of its claim unless that is kube-system, or in one of the chart's admissionPolicies.secretNamespaces
     expression: >-
       variables.secrets.all(secret,
@@ -2289,7 +2291,7 @@ spec:
     expression: >-
       (variables.pod.spec.?imagePullSecrets.orValue([]).map(secret, secret.name) +
       variables.pod.spec.?volumes.orValue([]).map(volume, has(volume.secret), volume.secret.secretName)).all(name,
-      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-tls$|-token|-dockercfg)|^sh[.]helm[.]"))
   # With another label or owner, a Service or the CLI would take it for one of Holdfast's other pods.
   - message: the pod must have the label and the owner of a guard
     expression: >-
@@ -2383,7 +2385,7 @@ spec:
     expression: >-
       (variables.pod.spec.?imagePullSecrets.orValue([]).map(secret, secret.name) +
       variables.pod.spec.?volumes.orValue([]).map(volume, has(volume.secret), volume.secret.secretName)).all(name,
-      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]"))
+      !name.matches("^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-tls$|-token|-dockercfg)|^sh[.]helm[.]"))
   - message: the pod must have no priority, with which it could preempt others
     expression: "!has(variables.pod.spec.priorityClassName)"
   # A Job's pod is created later and by Kubernetes, so this policy would not see what an annotation makes a webhook inject.
@@ -2425,14 +2427,10 @@ spec:
   - name: image
     expression: >-
       (request.kind.kind == "Job" ? dyn(object).spec.template : dyn(object)).spec.containers[0].image
-  - name: creator
-    expression: request.userInfo.?extra["authentication.kubernetes.io/pod-name"].orValue([""])[0]
   validations:
-  - message: the pod must have the image localhost/holdfast:0.4.0, or that of the controller
+  - message: the pod must have the image localhost/holdfast:0.4.0, or one that all pods of Holdfast's Deployments have
     expression: >-
-      variables.image == "localhost/holdfast:0.4.0" ||
-      (variables.creator != "" && (params.metadata.name != variables.creator ||
-      params.spec.containers.exists(own, own.name == "controller" && own.image == variables.image)))
+      variables.image == "localhost/holdfast:0.4.0" || params.spec.containers.exists(own, own.image == variables.image)
 
 ---
 # Source: holdfast/templates/92-installation-policies.yaml
@@ -2454,7 +2452,12 @@ spec:
     - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets, deployments], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
     - {apiGroups: [rbac.authorization.k8s.io], apiVersions: [v1], resources: ["*"], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [serviceaccounts], resourceNames: [holdfast-node, holdfast-devices, holdfast-controller, holdfast-web, holdfast-ca, holdfast-ca-client, holdfast-failover, holdfast-provisioner], operations: [DELETE]}
-    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [holdfast-pools, holdfast-uninstall-check], operations: [DELETE]}
+    - apiGroups: [""]
+      apiVersions: [v1]
+      resources: [configmaps]
+      resourceNames: [holdfast-pools, holdfast-ca, holdfast-refusals, holdfast-uninstall-check]
+      operations: [DELETE]
+    - {apiGroups: [scheduling.k8s.io], apiVersions: [v1], resources: [priorityclasses], resourceNames: [holdfast-controller], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
@@ -2489,8 +2492,6 @@ spec:
       variables.pods.map(pod, variables.taints.all(taint, pod.?tolerations.orValue([]).exists(toleration,
       toleration.?key.orValue(taint.key) == taint.key && toleration.?effect.orValue(taint.effect) == taint.effect &&
       (toleration.?operator.orValue("") == "Exists" || toleration.?value.orValue("") == taint.?value.orValue("")))))
-  - name: mayLeave
-    expression: variables.isRemoval || params.spec.?unschedulable.orValue(false)
   validations:
   - expression: "!variables.isRemoval"
     message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace holdfast-system` first
@@ -2498,14 +2499,14 @@ spec:
     messageExpression: >-
       "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
       ", run `holdfast uninstall` and move them first"
-  - expression: variables.mayLeave || !variables.isSelected[0] || variables.isSelected[1]
+  - expression: variables.isRemoval || !variables.isSelected[0] || variables.isSelected[1]
     messageExpression: >-
       "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
-      "; label that node, or drain it first"
-  - expression: variables.mayLeave || !variables.isTolerated[0] || variables.isTolerated[1]
+      "; label that node. If you have drained its replicas and pods, remove its label holdfast.dev/node"
+  - expression: variables.isRemoval || !variables.isTolerated[0] || variables.isTolerated[1]
     messageExpression: >-
       "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
-      "; tolerate the taints of that node, or drain it first"
+      "; tolerate its taints. If you have drained its replicas and pods, remove its label holdfast.dev/node"
 ---
 # Source: holdfast/templates/92-installation-policies.yaml
 apiVersion: admissionregistration.k8s.io/v1
@@ -2692,7 +2693,9 @@ spec:
   # Deny would apply to all users, so the first controller could not be created.
   paramRef:
     namespace: holdfast-system
-    selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
+    selector:
+      matchLabels: {app.kubernetes.io/name: holdfast}
+      matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [controller, web, ca]}]
     parameterNotFoundAction: Allow
 ---
 # Source: holdfast/templates/92-installation-policies.yaml

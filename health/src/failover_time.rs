@@ -19,7 +19,7 @@ pub const DNS_DEPLOYMENTS: [&str; 2] = ["coredns", "rke2-coredns-rke2-coredns"];
 /// Seconds from the deletion of a pod until its replacement serves clients.
 const POD_START: u32 = 4;
 /// Seconds in which a new controller manager lists the cluster's objects.
-const MANAGER_START: u32 = 2;
+const MANAGER_START: u32 = 4;
 /// Kubernetes' default for the retry period, in seconds per 15 s of the lease.
 const RETRY_PERIOD: u32 = 2;
 const DEFAULT_LEASE: u32 = 15;
@@ -166,6 +166,11 @@ impl FailoverTime {
         }
         if !is_tuned {
             self.advice.push(distribution.lease_advice());
+        } else if distribution == Distribution::K3s {
+            self.advice.push(format!(
+                "these Leases need {} in etcd-arg, which cannot be checked from here",
+                list(&ETCD_FLAGS)
+            ));
         }
     }
 }
@@ -230,10 +235,10 @@ mod tests {
     #[test]
     fn time_and_advice_follow_the_control_plane() {
         let table: [(ControlPlane, u32, u32, &[&str]); 7] = [
-            (plane(3, "v1.34.3", "Debian", 15, 2), 3, 23, &["ClusterConfiguration"]),
-            (plane(3, "v1.34.3+k3s1", "Debian", 15, 1), 3, 23, &["etcd-arg", "--replicas=2"]),
-            (plane(3, "v1.34.3", "Talos (v1.12.0)", 15, 2), 3, 23, &["cluster.scheduler"]),
-            (plane(3, "v1.34.3+k3s1", "Debian", 5, 2), 3, 12, &[]),
+            (plane(3, "v1.34.3", "Debian", 15, 2), 3, 25, &["ClusterConfiguration"]),
+            (plane(3, "v1.34.3+k3s1", "Debian", 15, 1), 3, 25, &["etcd-arg", "--replicas=2"]),
+            (plane(3, "v1.34.3", "Talos (v1.12.0)", 15, 2), 3, 25, &["cluster.scheduler"]),
+            (plane(3, "v1.34.3+k3s1", "Debian", 5, 2), 3, 14, &["cannot be checked"]),
             (plane(3, "v1.34.3", "Debian", 5, 2), 20, 24, &[]),
             (plane(1, "v1.34.3+k3s1", "Debian", 15, 2), 3, 7, &["while n1 is down"]),
             (plane(0, "v1.34.3", "Debian", 15, 2), 1, 5, &[]),
@@ -252,7 +257,7 @@ mod tests {
     #[test]
     fn text_names_the_nodes_that_hold_the_leases() {
         let time = FailoverTime::estimate(&plane(3, "v1.34.3", "Debian", ADVISED_LEASE, 2), 3);
-        let expected = "Failover: about 7 s, or 12 s if the node holds a Lease of 5 s \
+        let expected = "Failover: about 7 s, or 14 s if the node holds a Lease of 5 s \
                         (kube-controller-manager on n1, kube-scheduler on n1)";
         assert_eq!(time.to_string(), expected);
         assert_eq!(LEASE_FLAGS[0].value, format!("{ADVISED_LEASE}s"));

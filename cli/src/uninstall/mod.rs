@@ -522,7 +522,13 @@ impl Cluster<'_> {
         {
             self.delete(&[kind, "-l", LABEL])?;
         }
-        self.delete(&["secret", "holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"])?;
+        self.delete(&[
+            "secret",
+            "holdfast-ca",
+            "holdfast-metrics",
+            "holdfast-snapshot-metadata",
+            "holdfast-snapshot-metadata-tls",
+        ])?;
         self.delete(&["configmap", "holdfast-registry", "holdfast-admissions"])
     }
 }

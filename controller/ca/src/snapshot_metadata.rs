@@ -12,8 +12,9 @@ use kube::api::{Patch, PatchParams};
 use resources::snapshots::{SnapshotMetadataService, SnapshotMetadataServiceSpec};
 use tokio::time::sleep;
 
-/// The name of the Secret, and of the chart's Service.
-const NAME: &str = "holdfast-snapshot-metadata";
+const SERVICE: &str = "holdfast-snapshot-metadata";
+/// The chart of 0.4.0 has a Secret with the Service's name, which a rollback creates again.
+const SECRET: &str = "holdfast-snapshot-metadata-tls";
 const DRIVER: &str = "csi.holdfast.dev";
 const CERTIFICATE: &str = "tls.crt";
 const KEY: &str = "tls.key";
@@ -27,7 +28,7 @@ pub struct SnapshotMetadata {
 
 impl SnapshotMetadata {
     pub fn new(kubernetes: &Kubernetes, namespace: &str) -> Self {
-        let host = format!("{NAME}.{namespace}.svc");
+        let host = format!("{SERVICE}.{namespace}.svc");
         Self { secrets: kubernetes.namespaced(namespace), services: kubernetes.all(), host }
     }
 
@@ -47,7 +48,7 @@ impl SnapshotMetadata {
     }
 
     async fn publish(&self) -> Result<(), CaError> {
-        let secret = match self.secrets.find(NAME).await? {
+        let secret = match self.secrets.find(SECRET).await? {
             Some(secret) => secret,
             None => self.secrets.create(&self.new_secret()?).await?,
         };
@@ -60,7 +61,7 @@ impl SnapshotMetadata {
             return Ok(());
         }
         let mut service = SnapshotMetadataService::new(DRIVER, spec);
-        service.metadata.labels = empty_secret(NAME).metadata.labels;
+        service.metadata.labels = empty_secret(SECRET).metadata.labels;
         // Unlike a plain creation, this one names the object, so RBAC can restrict it to Holdfast's.
         let how = PatchParams::apply("holdfast-ca").force();
         Ok(self.services.patch(DRIVER, &how, &Patch::Apply(service)).await?)
@@ -75,7 +76,7 @@ impl SnapshotMetadata {
 
     fn new_secret(&self) -> Result<Secret, rcgen::Error> {
         let new = rcgen::generate_simple_self_signed([self.host.clone()])?;
-        let mut secret = empty_secret(NAME);
+        let mut secret = empty_secret(SECRET);
         set_text(&mut secret, CERTIFICATE, new.cert.pem());
         set_text(&mut secret, KEY, new.signing_key.serialize_pem());
         Ok(secret)

@@ -5,6 +5,7 @@ use super::decide::{Action, Memory, Move, Need, decide};
 use super::mirror::Mirror;
 use super::notices::Relay;
 use super::observe::Observed;
+use super::taints::nodes_to_taint;
 use super::wakeups::Wakeups;
 use super::watches::Watches;
 use client::Client;
@@ -64,8 +65,6 @@ pub struct Failover {
     started: Instant,
     /// The last error that was logged, so that an outage is logged only once.
     outage: Option<String>,
-    /// Whether Kubernetes left a call of the last round unanswered.
-    was_unanswered: bool,
     /// Clients for polling the nodes' attachments, by control address.
     peers: BTreeMap<String, Client>,
     /// When all nodes were last polled.
@@ -93,7 +92,6 @@ impl Failover {
             memory: Memory::new(settings.gone_after),
             started: Instant::now(),
             outage: None,
-            was_unanswered: false,
             peers: BTreeMap::new(),
             last_full_poll: None,
             relay: Relay::default(),
@@ -149,9 +147,8 @@ impl Failover {
                 core::mem::replace(&mut seen.kubernetes, self.watches.kubernetes().clone());
             former.generation() != seen.kubernetes.generation()
         });
-        // The pods must be older than the cluster's state: see `Observed`. A pod is not fenced while
-        // Kubernetes could not replace it.
-        let pods = self.watches.pods_on(look_at).filter(|_| !self.was_unanswered);
+        // The pods must be older than the cluster's state: see `Observed`.
+        let pods = self.watches.pods_on(look_at);
         let mut outage = pods.is_none().then(|| "Kubernetes' pods are not known".to_owned());
         let pods = pods.unwrap_or_default();
 
@@ -284,7 +281,7 @@ impl Failover {
     /// Executes the actions, and returns one of the errors if any failed. The next round decides
     /// again, which retries them.
     async fn act(&mut self, actions: Vec<Action>) -> Option<String> {
-        let mut taints = Vec::new();
+        let taints = nodes_to_taint(&actions);
         let mut moves = Vec::new();
         let mut untaints = Vec::new();
         let mut notes = Vec::new();
@@ -296,7 +293,7 @@ impl Failover {
         let mut evictions = Vec::new();
         for action in actions {
             match action {
-                Action::Taint { node } => taints.push(node),
+                Action::Taint { .. } => {}
                 Action::Fence { node, volume, epoch } => fences.push((node, volume, epoch)),
                 Action::FenceClient { node, volume, session } => {
                     clients.push((node, volume, session))
@@ -365,7 +362,9 @@ impl Failover {
             }
         }
         self.emit(notes);
-        self.was_unanswered = failed.as_ref().is_some_and(|error| !error.answered());
+        if failed.as_ref().is_some_and(|error| !error.answered()) {
+            self.watches.reconnect();
+        }
         failed.map(|error| chain(&error)).or(fenced.into_iter().find_map(Result::err))
     }
 

@@ -68,6 +68,11 @@ impl ApiServers {
         &self.client
     }
 
+    /// Keeps the server, but uses new connections.
+    pub fn reconnect(&mut self) {
+        self.client = self.client.renewed();
+    }
+
     /// Changes to another server if there is a better one, and returns whether it did. `own` are the
     /// addresses of this node, and `down` those of the nodes that are down.
     pub fn choose(&mut self, own: &[IpAddr], down: &BTreeSet<IpAddr>) -> bool {

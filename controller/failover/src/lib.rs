@@ -46,6 +46,7 @@ mod mirror;
 mod notices;
 mod observe;
 mod removal;
+mod taints;
 mod wakeups;
 mod watches;
 

@@ -72,6 +72,12 @@ impl Watches {
         }
     }
 
+    /// Replaces all connections. Behind a virtual address, they may lead to a server that is gone.
+    pub fn reconnect(&mut self) {
+        self.servers.reconnect();
+        self.restart();
+    }
+
     /// Replaces the watches. The caches keep their content until the new lists are complete.
     fn restart(&mut self) {
         let kubernetes = self.servers.client();

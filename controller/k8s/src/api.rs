@@ -216,7 +216,7 @@ impl Kubernetes {
     }
 
     /// Updates a node's taints by compare-and-set. The API server treats the list as one field, and
-    /// other controllers write to it too.
+    /// other controllers write to it too. A node that does not exist needs no change.
     async fn change_taints(
         &self,
         name: &str,
@@ -226,7 +226,9 @@ impl Kubernetes {
         let mut tries = 0;
         loop {
             tries += 1;
-            let node = nodes.get_used_fields(name).await?;
+            let Some(node) = none_if_missing(nodes.get_used_fields(name).await)? else {
+                return Ok(false);
+            };
             let mut changed = node.clone();
             if !change(changed.spec.get_or_insert_default().taints.get_or_insert_default()) {
                 return Ok(false);

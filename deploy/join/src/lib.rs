@@ -11,6 +11,7 @@
 
 pub mod certificate;
 pub mod cluster;
+pub mod devices;
 pub mod files;
 pub mod handover;
 pub mod inspect;

@@ -6,6 +6,7 @@ use ca::Requester;
 use clap::Parser;
 use client::api::{AddNodeRequest, GetClusterResponse, Pool};
 use client::credentials::Credentials;
+use join::devices::Devices;
 use join::files::{self, PoolEntry, control};
 use join::handover::Role;
 use join::inspect::{self, Contents};
@@ -150,8 +151,12 @@ async fn run(arguments: Arguments) -> Result<()> {
         let credentials =
             certificate::obtain(&ca, directory, registry.cluster, entry.number).await?;
         if entry.prepared {
+            let daemon_sets = kubernetes.namespaced(&arguments.namespace);
+            let address = &node.address;
+            Devices { daemon_sets, directory, address, credentials: &credentials }
+                .wait_until_preserved()
+                .await;
             join::update::wait_until_safe(name, &cluster::members(&registry), &credentials).await;
-            join::update::wait_for_fd_store(directory).await;
         }
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.
@@ -239,7 +244,14 @@ async fn preflight(arguments: &Arguments) -> Result<()> {
     command.args(["preflight", "--starting", "--frontend", &arguments.frontend]);
     // After a reboot, the cluster may need the node's replicas and its vote even without a front-end.
     let is_new = files::read_identity(&arguments.directory)?.is_none();
-    if is_new || Role::new("replicator").is_taken().await {
+    let is_update = Role::new("replicator").is_taken().await;
+    anyhow::ensure!(
+        !(is_new && is_update),
+        "directory: this node's replicator runs, but its data are not in {}; restore the chart value, or run \
+         `holdfast uninstall` and move them first",
+        arguments.directory.display()
+    );
+    if is_new || is_update {
         command.arg("--require-frontend");
     }
     command.arg("--directory").arg(&arguments.directory);

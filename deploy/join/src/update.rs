@@ -2,17 +2,15 @@
 //!
 //! Kubernetes continues an update with `maxSurge` whatever the state of the other nodes, so the new
 //! pod's init container waits instead. An update or rollback may be the fix for what it waits for,
-//! so every wait ends by itself, except those for a node that does not respond and for the fd store.
+//! so every wait ends by itself, except the one for a node that does not respond.
 
 use crate::cluster::reach;
-use crate::files::FD_STORE_SOCKET;
 use crate::handover::Role;
 use client::api::TaskKind;
 use client::credentials::Credentials;
 use health::maintenance::{Decision, may_stop};
 use health::{Observation, Observer};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -37,18 +35,6 @@ pub async fn wait_until_safe(name: &str, members: &[String], credentials: &Crede
             "the update waits because {reason}. If the update is the fix for another node, delete \
              that node's holdfast-node pod; to update this node anyway, delete its older one"
         );
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Returns when the fd store in `directory` can keep the devices of a running replicator. Its pod is
-/// updated at the same time, and may not start.
-pub async fn wait_for_fd_store(directory: &Path) {
-    let socket = directory.join(FD_STORE_SOCKET);
-    while Role::new("replicator").is_taken().await
-        && let Err(error) = hostio::unix::connect(&socket, POLL_INTERVAL)
-    {
-        tracing::warn!(%error, "the update waits for this node's holdfast-devices pod");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

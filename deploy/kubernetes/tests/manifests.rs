@@ -330,7 +330,7 @@ fn containers_have_least_privilege() {
             let mounted = (pod.as_str(), secret.secret_name.as_deref().unwrap(), secret.optional);
             let expected = [
                 ("holdfast-web", "holdfast-web", Some(true)),
-                ("holdfast-controller", "holdfast-snapshot-metadata", None),
+                ("holdfast-controller", "holdfast-snapshot-metadata-tls", None),
             ];
             assert!(expected.contains(&mounted), "{mounted:?}");
         }
@@ -445,7 +445,7 @@ fn values_replace_their_defaults_everywhere() {
         ("--set resources.replicator.requests.cpu=2", r#""cpu":2"#, "500m"),
         ("--set controller.priorityClassName=own", "priorityClassName: own", "kind: PriorityClass"),
         ("--set networkPolicies.enabled=false", "kind: Service", "kind: NetworkPolicy"),
-        ("--set defaultClass=none", r#"default-class":"false""#, "--default-class"),
+        ("--set defaultClass=none", "--default-class=none", "--default-class=auto"),
         ("--set web.host=h.example,web.parentRefs[0].name=g", "kind: HTTPRoute", "kind: Ingress"),
     ] {
         let text = generate(arguments).unwrap();

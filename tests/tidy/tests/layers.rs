@@ -100,7 +100,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "web",
         ],
     ),
-    ("join", &["types", "ca", "client", "health", "hostio", "k8s", "share"]),
+    ("join", &["types", "ca", "client", "frontend", "health", "hostio", "k8s", "share"]),
     ("lab", &["types", "hostio", "frontend", "client", "proto", "health", "kit"]),
     ("manifests", &[]),
     ("health", &["types", "client", "resources"]),

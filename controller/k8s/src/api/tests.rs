@@ -178,6 +178,13 @@ async fn a_taint_that_is_there_is_not_added() {
 }
 
 #[tokio::test]
+async fn a_node_that_was_deleted_needs_no_taint() {
+    let answers = vec![refusal(404, "NotFound")];
+    let (_, outcome) = served(answers, async |k| k.taint("n1", now()).await).await;
+    assert!(!outcome.unwrap());
+}
+
+#[tokio::test]
 async fn only_our_taint_is_taken_off() {
     let theirs = json!({ "key": "node.kubernetes.io/unreachable", "effect": "NoExecute" });
     let ours = json!({ "key": "holdfast.dev/fenced", "effect": "NoSchedule" });

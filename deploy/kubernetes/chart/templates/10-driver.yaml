@@ -25,12 +25,12 @@ spec:
   seLinuxMount: true
   volumeLifecycleModes: [Persistent]
 ---
+# The controllers mark the default class.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: holdfast-replicated
   labels: { {{- include "holdfast.labels" . }}}
-  annotations: {{ include "holdfast.classAnnotations" (list . "holdfast-replicated") }}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "2"
@@ -44,7 +44,6 @@ kind: StorageClass
 metadata:
   name: holdfast-single
   labels: { {{- include "holdfast.labels" . }}}
-  annotations: {{ include "holdfast.classAnnotations" (list . "holdfast-single") }}
 provisioner: csi.holdfast.dev
 parameters:
   repl: "1"

@@ -21,9 +21,8 @@ rules:
 # To report volume health in the status of claims.
 - {apiGroups: [""], resources: [persistentvolumeclaims/status], verbs: [patch]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
-{{- if eq .Values.defaultClass "auto" }}
+# To mark the default class.
 - {apiGroups: [storage.k8s.io], resources: [storageclasses], resourceNames: [holdfast-replicated, holdfast-single], verbs: [patch]}
-{{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -78,6 +77,8 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: holdfast-refusals
+  # It reports a prune that was refused halfway.
+  annotations: {{ include "holdfast.keep" . }}
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 ---

@@ -47,7 +47,7 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}}
 rules:
 - {apiGroups: [""], resources: [secrets], verbs: [create]}
-- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata], verbs: [get, update]}
+- {apiGroups: [""], resources: [secrets], resourceNames: [holdfast-ca, holdfast-metrics, holdfast-snapshot-metadata-tls], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions, holdfast-registry], verbs: [get]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get, update]}
 ---
@@ -107,7 +107,7 @@ subjects:
     message: the type must be Opaque
   - expression: >-
       request.userInfo.username.endsWith(":holdfast-ca")
-      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata"]
+      ? object.metadata.name in ["holdfast-ca", "holdfast-metrics", "holdfast-snapshot-metadata-tls"]
       : object.metadata.name.matches("^holdfast-(backup|restore)-[0-9a-f]{12}$")
     message: the CA creates only its own Secrets, and the controllers only those of movers
 ---

@@ -6,7 +6,7 @@ metadata:
   labels: { {{- include "holdfast.labels" . }}}
 ---
 # A node uses the registry, in which nodes agree on their IDs and the initial voters, and reads the
-# CA's fingerprint and the number of nodes. RBAC cannot restrict `create` to a name.
+# CA's fingerprint, the number of nodes and the progress of an update. RBAC cannot restrict `create` to a name.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -17,7 +17,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], verbs: [create]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-registry], verbs: [get, update]}
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-ca], verbs: [get]}
-- {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node], verbs: [get]}
+- {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node, holdfast-devices], verbs: [get]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

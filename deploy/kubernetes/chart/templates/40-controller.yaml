@@ -1,7 +1,7 @@
 {{- include "holdfast.deployment" (list . "controller" .Values.controller.replicas) }}
       {{- if .Values.snapshots.metadata }}
       volumes:
-      - {name: metadata-certificate, secret: {secretName: holdfast-snapshot-metadata}}
+      - {name: metadata-certificate, secret: {secretName: holdfast-snapshot-metadata-tls}}
       {{- end }}
       containers:
       - name: controller
@@ -19,9 +19,7 @@
         {{- if .Values.drainProtection.enabled }}
         - --drain-protection=on
         {{- end }}
-        {{- if eq .Values.defaultClass "auto" }}
-        - --default-class=on
-        {{- end }}
+        - --default-class={{ .Values.defaultClass }}
         - --log={{ .Values.log }}
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}

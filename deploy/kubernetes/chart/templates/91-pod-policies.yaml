@@ -142,7 +142,7 @@ so Pod Security protects nothing there. */}}
 {{- end }}
 {{- if or .Values.drainProtection.enabled .Values.backups.enabled }}
 ---
-{{- /* Kustomize and mirroring webhooks rename images, but not in an expression. So the image may also be that of the controller itself.
+{{- /* Kustomize and mirroring webhooks rename images, but not in an expression. So the image may also be that of Holdfast's Deployments.
 The parameter is no PodTemplate, because the API server would not watch that kind again after a new installation. */}}
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -155,7 +155,9 @@ spec:
   # Deny would apply to all users, so the first controller could not be created.
   paramRef:
     namespace: {{ .Release.Namespace }}
-    selector: {matchLabels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/component: controller}}
+    selector:
+      matchLabels: {app.kubernetes.io/name: holdfast}
+      matchExpressions: [{key: app.kubernetes.io/component, operator: In, values: [controller, web, ca]}]
     parameterNotFoundAction: Allow
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -178,12 +180,8 @@ spec:
   - name: image
     expression: >-
       (request.kind.kind == "Job" ? dyn(object).spec.template : dyn(object)).spec.containers[0].image
-  - name: creator
-    expression: request.userInfo.?extra["authentication.kubernetes.io/pod-name"].orValue([""])[0]
   validations:
-  - message: the pod must have the image {{ include "holdfast.image" . }}, or that of the controller
+  - message: the pod must have the image {{ include "holdfast.image" . }}, or one that all pods of Holdfast's Deployments have
     expression: >-
-      variables.image == "{{ include "holdfast.image" . }}" ||
-      (variables.creator != "" && (params.metadata.name != variables.creator ||
-      params.spec.containers.exists(own, own.name == "controller" && own.image == variables.image)))
+      variables.image == "{{ include "holdfast.image" . }}" || params.spec.containers.exists(own, own.image == variables.image)
 {{- end }}

@@ -50,7 +50,14 @@ metadata:
     - {apiGroups: [apps], apiVersions: [v1], resources: [daemonsets, deployments], resourceNames: [{{ $core }}], operations: [DELETE]}
     - {apiGroups: [rbac.authorization.k8s.io], apiVersions: [v1], resources: ["*"], resourceNames: [{{ $core }}], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [serviceaccounts], resourceNames: [{{ $core }}], operations: [DELETE]}
-    - {apiGroups: [""], apiVersions: [v1], resources: [configmaps], resourceNames: [holdfast-pools, holdfast-uninstall-check], operations: [DELETE]}
+    - apiGroups: [""]
+      apiVersions: [v1]
+      resources: [configmaps]
+      resourceNames: [holdfast-pools, holdfast-ca, holdfast-refusals, holdfast-uninstall-check]
+      operations: [DELETE]
+    {{- if not .Values.controller.priorityClassName }}
+    - {apiGroups: [scheduling.k8s.io], apiVersions: [v1], resources: [priorityclasses], resourceNames: [holdfast-controller], operations: [DELETE]}
+    {{- end }}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
@@ -85,8 +92,6 @@ metadata:
       variables.pods.map(pod, variables.taints.all(taint, pod.?tolerations.orValue([]).exists(toleration,
       toleration.?key.orValue(taint.key) == taint.key && toleration.?effect.orValue(taint.effect) == taint.effect &&
       (toleration.?operator.orValue("") == "Exists" || toleration.?value.orValue("") == taint.?value.orValue("")))))
-  - name: mayLeave
-    expression: variables.isRemoval || params.spec.?unschedulable.orValue(false)
   validations:
   - expression: "!variables.isRemoval"
     message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace {{ .Release.Namespace }}` first
@@ -94,14 +99,14 @@ metadata:
     messageExpression: >-
       "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
       ", run `holdfast uninstall` and move them first"
-  - expression: variables.mayLeave || !variables.isSelected[0] || variables.isSelected[1]
+  - expression: variables.isRemoval || !variables.isSelected[0] || variables.isSelected[1]
     messageExpression: >-
       "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
-      "; label that node, or drain it first"
-  - expression: variables.mayLeave || !variables.isTolerated[0] || variables.isTolerated[1]
+      "; label that node. If you have drained its replicas and pods, remove its label holdfast.dev/node"
+  - expression: variables.isRemoval || !variables.isTolerated[0] || variables.isTolerated[1]
     messageExpression: >-
       "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
-      "; tolerate the taints of that node, or drain it first"
+      "; tolerate its taints. If you have drained its replicas and pods, remove its label holdfast.dev/node"
 {{- if .Values.backups.enabled }}
 ---
 {{- include "holdfast.lastingPolicy" (list . "holdfast-backup-targets" "{}") }}

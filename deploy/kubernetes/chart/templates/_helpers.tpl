@@ -28,12 +28,6 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{ dict "default" (default list .Values.pools.default) "nodes" (default dict .Values.pools.nodes) "zones" (default dict .Values.zones) | toJson }}
 {{- end }}
 
-{{/* The annotations of a StorageClass. Takes (list ROOT NAME). With defaultClass=auto, the controllers write this one. */}}
-{{- define "holdfast.classAnnotations" -}}
-{{- $default := (first .).Values.defaultClass }}
-{{- ternary dict (dict "storageclass.kubernetes.io/is-default-class" (eq $default (last .) | toString)) (eq $default "auto") | toJson }}
-{{- end }}
-
 {{/* The annotations of an object that Helm, Argo CD and Flux must leave to `holdfast uninstall`. */}}
 {{- define "holdfast.keep" -}}
 {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}
@@ -196,5 +190,5 @@ spec:
 
 {{/* Matches the names of the Secrets that hold Holdfast's own keys, its service accounts' legacy tokens, and Helm's releases. */}}
 {{- define "holdfast.ownSecrets" -}}
-^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-token|-dockercfg)|^sh[.]helm[.]
+^holdfast-(ca|controller|metrics|node|snapshot-metadata|web)($|-tls$|-token|-dockercfg)|^sh[.]helm[.]
 {{- end }}

@@ -5,7 +5,11 @@ use super::reconciler::{APPLY, Commit, Witness, install};
 use super::support::Lab;
 use kubernetes::drain::wait_for_guards;
 use kubernetes::fixture::{Namespace, SYSTEM};
+use kubernetes::postgres::Postgres;
+use kubernetes::{TIMEOUT, poll};
 
+const GUIDE: &str = include_str!("../../../../docs/gitops.md");
+const NAMESPACE: &str = "holdfast-e2e-gitops";
 const MIRROR: &str = "mirror.example/holdfast";
 const TARGET: &str = "{apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget, metadata: {name: offsite}, \
                       spec: {secretName: offsite, url: 's3:http://127.0.0.1:1/bucket'}}";
@@ -23,7 +27,7 @@ fn no_commit_takes_storage_from_a_database() {
     install(&lab, &commit);
     lab.has_default_class("holdfast-replicated");
     wait_for_guards(&lab.0).unwrap();
-    let namespace = Namespace::new(&lab.0, "holdfast-e2e-gitops").unwrap();
+    let namespace = Namespace::new(&lab.0, NAMESPACE).unwrap();
     let witness = Witness::start(&lab, &namespace);
 
     lab.run(
@@ -33,13 +37,15 @@ fn no_commit_takes_storage_from_a_database() {
     proxy_reaches_the_web_page(&lab);
     harmful_values_are_refused(&lab, &commit);
     removal_is_refused(&lab);
+    lab.says("kubectl holdfast status", "no guard pod can be created");
     witness.assert_undisturbed("the refused commits");
     lab.run(&commit.reconciliation());
     lab.ready(3);
-    refused_guards_are_reported(&lab);
 
     witness.assert_undisturbed("all commits");
-    witness.finish();
+    let postgres = witness.finish();
+    whole_lab_is_switched_off_and_on(&lab, &postgres);
+    postgres.scale(0).unwrap();
     removal_keeps_the_backup_target(&lab);
 }
 
@@ -85,9 +91,11 @@ fn harmful_values_are_refused(lab: &Lab, commit: &Commit) {
     let exclude =
         format!("kubectl patch daemonset holdfast-node -n {SYSTEM} --dry-run=server -p '{patch}'");
     refuses(lab, &exclude, "off node n3");
-    lab.run("kubectl cordon n3");
+    let label =
+        lab.0.get(&["node", "n3"]).unwrap()["metadata"]["labels"]["holdfast.dev/node"].take();
+    lab.run("kubectl label node n3 holdfast.dev/node-");
     lab.says(&exclude, "patched");
-    lab.run("kubectl uncordon n3");
+    lab.run(&format!("kubectl label node n3 holdfast.dev/node={label}"));
 }
 
 fn removal_is_refused(lab: &Lab) {
@@ -107,11 +115,26 @@ fn prune_all() -> String {
     )
 }
 
-fn refused_guards_are_reported(lab: &Lab) {
-    lab.run(&format!("kubectl create quota full -n {SYSTEM} --hard=pods=1"));
-    lab.says("kubectl holdfast status", "no guard pod can be created");
-    lab.run(&format!("kubectl delete quota full -n {SYSTEM}"));
-    lab.ready(3);
+/// Runs the commands of the guide.
+fn whole_lab_is_switched_off_and_on(lab: &Lab, postgres: &Postgres) {
+    let (_, section) = GUIDE.split_once("## Switching the whole lab off and on").unwrap();
+    let mut blocks = section.split("```sh").skip(1).map(|rest| rest.split("```").next().unwrap());
+    // The client must have sent its last row.
+    lab.run(&format!("kubectl wait --for=delete pod/ledger -n {NAMESPACE} --timeout=10m"));
+    let count = "select count(*) from ledger";
+    let rows = postgres.sql(0, count).unwrap();
+    lab.run(blocks.next().unwrap());
+    for fault in ["shutdown", "boot"] {
+        for node in lab.0.nodes().unwrap() {
+            lab.0.fault(fault, &node).unwrap();
+        }
+    }
+    lab.says(
+        &blocks.next().unwrap().replace("holdfast status", "kubectl holdfast status"),
+        "healthy: 3 of 3",
+    );
+    assert_eq!(poll(TIMEOUT, || postgres.sql(0, count).ok()).unwrap(), rows);
+    assert!(!postgres.log(0).unwrap().contains("not properly shut down"));
 }
 
 fn removal_keeps_the_backup_target(lab: &Lab) {

@@ -63,13 +63,13 @@ impl<'a> Witness<'a> {
         assert!(!log.contains("Input/output error") && !log.contains("PANIC"), "{by}: {log}");
     }
 
-    /// Checks every row, and stops the database.
-    pub fn finish(self) {
+    /// Checks every row, and returns the database without its client.
+    pub fn finish(self) -> Postgres<'a> {
         println!(
             "{} acknowledged rows, none lost",
             self.ledger.audit().unwrap().acknowledged.len()
         );
-        self.postgres.scale(0).unwrap();
+        self.postgres
     }
 }
 

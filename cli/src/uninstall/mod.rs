@@ -24,6 +24,9 @@ use crate::progress::{Progress, Unit};
 use anyhow::{Context as _, Result, bail, ensure};
 use health::kubernetes::{LABEL, has_own_label};
 use inventory::{Claim, Content, ContentKind, Volume};
+use k8s_openapi::api::admissionregistration::v1::{
+    ValidatingAdmissionPolicy, ValidatingAdmissionPolicyBinding,
+};
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     Container, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Secret,
@@ -31,8 +34,8 @@ use k8s_openapi::api::core::v1::{
 };
 use resources::snapshots::{VolumeGroupSnapshotContent, VolumeSnapshotContent};
 use resources::{BackupSchedule, BackupSource, BackupTarget, ResourceExt as _, SnapshotSchedule};
-use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::thread::sleep;
@@ -44,7 +47,6 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The kinds of cluster-scoped objects that every installation has.
 const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterrolebindings,clusterroles,\
      mutatingwebhookconfigurations";
-const POLICY_KINDS: &str = "validatingadmissionpolicybindings,validatingadmissionpolicies";
 /// The policy that protects the BackupTargets, their definitions and the namespace with their keys.
 const BACKUP_POLICY: &str = "holdfast-backup-targets";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
@@ -471,17 +473,26 @@ impl Cluster<'_> {
             && !self.kubectl.several::<IgnoredAny>(&served, None).list()?.is_empty())
     }
 
-    /// Some of the policies have a finalizer, so that nothing else deletes them.
-    fn delete_policies(&self, keeps_backups: bool) -> Result<()> {
-        let listed = self.kubectl.run(&["get", POLICY_KINDS, "-l", LABEL, "-o", "name"])?;
-        let mut names = Vec::from_iter(listed.lines());
-        names.retain(|name| !(keeps_backups && name.ends_with(BACKUP_POLICY)));
+    /// Deletes the admission policies or their bindings. Some have a finalizer, so that nothing else deletes them.
+    fn delete_policies<K: ApiType + Default + Serialize>(&self, keeps_backups: bool) -> Result<()> {
+        let policies = self.kubectl.all::<K>().with_labels(LABEL);
+        let mut release = K::default();
+        release.meta_mut().finalizers = Some(Vec::new());
+        let mut names = Vec::new();
+        for policy in policies.list()? {
+            let name = policy.name_any();
+            if keeps_backups && name == BACKUP_POLICY {
+                continue;
+            }
+            if !policy.finalizers().is_empty() {
+                policies.patch(&name, &release)?;
+            }
+            names.push(format!("{}/{name}", K::resource()));
+        }
         if names.is_empty() {
             return Ok(());
         }
-        let release = ["patch", "--type=merge", "-p", r#"{"metadata": {"finalizers": null}}"#];
-        self.kubectl.run(&[&release[..], &names].concat())?;
-        self.kubectl.run(&[&["delete", "--ignore-not-found"][..], &names].concat()).map(drop)
+        self.delete(&Vec::from_iter(names.iter().map(String::as_str)))
     }
 
     fn delete_objects(&self) -> Result<()> {
@@ -489,7 +500,8 @@ impl Cluster<'_> {
         let kinds: Vec<&str> = std::iter::once(CLUSTER_KINDS).chain(more).collect();
         self.kubectl.run(&["delete", &kinds.join(","), "-l", LABEL, "--ignore-not-found"])?;
         let has_backup_resources = self.has_backup_resources()?;
-        self.delete_policies(has_backup_resources)?;
+        self.delete_policies::<ValidatingAdmissionPolicyBinding>(has_backup_resources)?;
+        self.delete_policies::<ValidatingAdmissionPolicy>(has_backup_resources)?;
         if has_backup_resources {
             eprintln!(
                 "Your backup targets, schedules and sources are kept for a later installation. To remove \

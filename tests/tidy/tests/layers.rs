@@ -142,6 +142,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "store",
             "policy",
             "client",
+            "proto",
             "backup",
             "k8s",
             "failover",

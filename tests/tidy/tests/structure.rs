@@ -37,7 +37,7 @@ const FOLDERS: &[(&str, &str)] = &[
     ("replicator/frontend/src/fuse", "lib"),
     ("replicator/frontend/src/nbd", "lib"),
     ("replicator/hostio/src/ring", "waker"),
-    ("replicator/hostio/src/ublk", "devnode error ring"),
+    ("replicator/hostio/src/ublk", "devnode error module ring"),
     (
         "replicator/metadata/src/apply",
         "backup byte_ranges command constraints event failover group history index key loss migration node outcome placement share state table version words",

@@ -6,10 +6,8 @@ use super::support::Lab;
 use kubernetes::drain::wait_for_guards;
 use kubernetes::fixture::{Namespace, SYSTEM};
 use kubernetes::postgres::Postgres;
-use kubernetes::{TIMEOUT, poll};
 
 const GUIDE: &str = include_str!("../../../../docs/gitops.md");
-const NAMESPACE: &str = "holdfast-e2e-gitops";
 const MIRROR: &str = "mirror.example/holdfast";
 const TARGET: &str = "{apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget, metadata: {name: offsite}, \
                       spec: {secretName: offsite, url: 's3:http://127.0.0.1:1/bucket'}}";
@@ -27,7 +25,7 @@ fn no_commit_takes_storage_from_a_database() {
     install(&lab, &commit);
     lab.has_default_class("holdfast-replicated");
     wait_for_guards(&lab.0).unwrap();
-    let namespace = Namespace::new(&lab.0, NAMESPACE).unwrap();
+    let namespace = Namespace::new(&lab.0, "holdfast-e2e-gitops").unwrap();
     let witness = Witness::start(&lab, &namespace);
 
     lab.run(
@@ -119,10 +117,7 @@ fn prune_all() -> String {
 fn whole_lab_is_switched_off_and_on(lab: &Lab, postgres: &Postgres) {
     let (_, section) = GUIDE.split_once("## Switching the whole lab off and on").unwrap();
     let mut blocks = section.split("```sh").skip(1).map(|rest| rest.split("```").next().unwrap());
-    // The client must have sent its last row.
-    lab.run(&format!("kubectl wait --for=delete pod/ledger -n {NAMESPACE} --timeout=10m"));
-    let count = "select count(*) from ledger";
-    let rows = postgres.sql(0, count).unwrap();
+    postgres.sql(0, "create table kept as select generate_series(1, 1000)").unwrap();
     lab.run(blocks.next().unwrap());
     for fault in ["shutdown", "boot"] {
         for node in lab.0.nodes().unwrap() {
@@ -133,7 +128,8 @@ fn whole_lab_is_switched_off_and_on(lab: &Lab, postgres: &Postgres) {
         &blocks.next().unwrap().replace("holdfast status", "kubectl holdfast status"),
         "healthy: 3 of 3",
     );
-    assert_eq!(poll(TIMEOUT, || postgres.sql(0, count).ok()).unwrap(), rows);
+    postgres.ready(0).unwrap();
+    assert_eq!(postgres.sql(0, "select count(*) from kept").unwrap(), "1000");
     assert!(!postgres.log(0).unwrap().contains("not properly shut down"));
 }
 

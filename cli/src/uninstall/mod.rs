@@ -32,6 +32,7 @@ use k8s_openapi::api::core::v1::{
     Container, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Secret,
     VolumeMount,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use resources::snapshots::{VolumeGroupSnapshotContent, VolumeSnapshotContent};
 use resources::{BackupSchedule, BackupSource, BackupTarget, ResourceExt as _, SnapshotSchedule};
 use serde::de::IgnoredAny;
@@ -71,6 +72,12 @@ struct ListedVolume {
     /// 0 if it is detached.
     attached_node: u64,
     attached_node_name: String,
+}
+
+/// A merge patch for any kind. One of the object's own type would also empty its required fields.
+#[derive(Default, Serialize)]
+struct MetadataPatch {
+    metadata: ObjectMeta,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -474,10 +481,10 @@ impl Cluster<'_> {
     }
 
     /// Deletes the admission policies or their bindings. Some have a finalizer, so that nothing else deletes them.
-    fn delete_policies<K: ApiType + Default + Serialize>(&self, keeps_backups: bool) -> Result<()> {
+    fn delete_policies<K: ApiType>(&self, keeps_backups: bool) -> Result<()> {
         let policies = self.kubectl.all::<K>().with_labels(LABEL);
-        let mut release = K::default();
-        release.meta_mut().finalizers = Some(Vec::new());
+        let mut release = MetadataPatch::default();
+        release.metadata.finalizers = Some(Vec::new());
         let mut names = Vec::new();
         for policy in policies.list()? {
             let name = policy.name_any();

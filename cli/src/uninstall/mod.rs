@@ -135,7 +135,7 @@ pub fn uninstall(
     }
     cluster.detached(&installation)?;
     step(2, "stopping the controllers");
-    cluster.unmark_nodes()?;
+    cluster.remove_labels()?;
     cluster.delete(&["deployment", "holdfast-controller", "holdfast-web", "holdfast-ca"])?;
     // The guard pods and their budgets are deleted with their owner.
     cluster.delete(&["podtemplate", "holdfast-guard"])?;
@@ -146,7 +146,9 @@ pub fn uninstall(
     cluster.wait_for_pods("app.kubernetes.io/component in (node,devices)")?;
     step(4, "cleaning the nodes");
     cluster.clean_nodes(&installation)?;
-    cluster.unmark_nodes()?;
+    // A node plugin that has restarted meanwhile has brought its label back.
+    cluster.remove_labels()?;
+    cluster.remove_taints()?;
     step(5, "deleting the remaining objects");
     cluster.delete_objects()?;
     drop(cluster);
@@ -442,20 +444,30 @@ impl Cluster<'_> {
         self.wait_for_pods("app.kubernetes.io/component=uninstall")
     }
 
-    fn unmark_nodes(&self) -> Result<()> {
+    fn remove_labels(&self) -> Result<()> {
         for marks in inventory::marked(&self.kubectl.all::<Node>().list()?) {
-            let without = |keys: &[String]| keys.iter().map(|key| format!("{key}-")).collect();
-            let labels: Vec<_> = without(&marks.labels);
-            let taints: Vec<_> = without(&marks.taints);
-            for (verb, kind, keys) in [("label", "node", labels), ("taint", "nodes", taints)] {
-                if !keys.is_empty() {
-                    let keys = keys.iter().map(String::as_str).collect::<Vec<_>>();
-                    self.kubectl
-                        .run(&[&[verb, kind, marks.node.as_str()][..], &keys[..]].concat())?;
-                }
-            }
+            self.remove_keys("label", &marks.node, &marks.labels)?;
         }
         Ok(())
+    }
+
+    /// The controllers must have stopped, because they change the taints too.
+    fn remove_taints(&self) -> Result<()> {
+        for marks in inventory::marked(&self.kubectl.all::<Node>().list()?) {
+            self.remove_keys("taint", &marks.node, &marks.taints)?;
+        }
+        Ok(())
+    }
+
+    /// `verb` is that of kubectl.
+    fn remove_keys(&self, verb: &str, node: &str, keys: &[String]) -> Result<()> {
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let removals = Vec::from_iter(keys.iter().map(|key| format!("{key}-")));
+        let mut arguments = vec![verb, "nodes", node];
+        arguments.extend(removals.iter().map(String::as_str));
+        self.kubectl.run(&arguments).map(drop)
     }
 
     /// Whether Holdfast's namespace has an object of this kind that neither the chart nor a Job owns.

@@ -1346,6 +1346,8 @@ spec:
       imagePullSecrets: []
       nodeSelector: {"kubernetes.io/os":"linux"}
       tolerations: [{"operator":"Exists"},{"key":"holdfast.dev/fenced","operator":"Exists"}]
+      # Only for OpenShift, which grants privileges to service accounts.
+      serviceAccountName: holdfast-node
       automountServiceAccountToken: false
       containers:
       - name: fd-store
@@ -1355,7 +1357,7 @@ spec:
         command: [/usr/bin/fd-store, --socket, /var/lib/holdfast/fd-store.sock, --grace-seconds, "120"]
         # Needed to detach loop devices and to unmount on the host.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {"requests":{"cpu":"1m","memory":"8Mi"}}
+        resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"1m","memory":"8Mi"}}
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
@@ -1406,7 +1408,7 @@ spec:
         - &pod {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
         # Needed to open the pool's device.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {"requests":{"cpu":"500m","memory":"256Mi"}}
+        resources: {"limits":{"memory":"5Gi"},"requests":{"cpu":"500m","memory":"256Mi"}}
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast}
         - {name: dev, mountPath: /dev}
@@ -1438,7 +1440,7 @@ spec:
         - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {"requests":{"cpu":"500m","memory":"256Mi"}}
+        resources: {"limits":{"memory":"5Gi"},"requests":{"cpu":"500m","memory":"256Mi"}}
         # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
           exec: {command: [/usr/bin/holdfast-handover, --probe, replicator, "--", /usr/bin/holdfast, --timeout, "4", node, ready]}
@@ -1459,7 +1461,7 @@ spec:
         env: [*pod]
         # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        resources: {"limits":{"memory":"10Gi"},"requests":{"cpu":"10m","memory":"32Mi"}}
         startupProbe:
           exec: {command: [/usr/bin/holdfast-handover, --probe, csi-node, "--", /usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
           periodSeconds: 2
@@ -1488,7 +1490,7 @@ spec:
         env: *node
         # Runs as root without capabilities, to replace a root-owned file on the host.
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
-        resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
+        resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"1m","memory":"16Mi"}}
         volumeMounts:
         - {name: directory, mountPath: /var/lib/holdfast, mountPropagation: HostToContainer}
       volumes:
@@ -1542,7 +1544,7 @@ spec:
         terminationMessagePolicy: FallbackToLogsOnError
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
         command: [/usr/bin/holdfast-controller, ca, --namespace=holdfast-system, "--log=info"]
-        resources: {"requests":{"cpu":"5m","memory":"16Mi"}}
+        resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"5m","memory":"16Mi"}}
 
 ---
 # Source: holdfast/templates/40-controller.yaml
@@ -1597,7 +1599,7 @@ spec:
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         # No container of this pod needs access to the host.
         securityContext: &none {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        resources: {"limits":{"memory":"4Gi"},"requests":{"cpu":"10m","memory":"32Mi"}}
         # A rolling update keeps the old pods until the CA has served a new one.
         startupProbe:
           exec: {command: [/usr/bin/holdfast-controller, has-certificate, /dev/shm/failover.pem]}
@@ -1625,7 +1627,7 @@ spec:
         env:
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         securityContext: *none
-        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        resources: {"limits":{"memory":"4Gi"},"requests":{"cpu":"10m","memory":"32Mi"}}
         livenessProbe:
           exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
@@ -1653,7 +1655,7 @@ spec:
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         securityContext: *none
-        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        resources: {"limits":{"memory":"4Gi"},"requests":{"cpu":"10m","memory":"32Mi"}}
       - name: resizer
         image: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
         imagePullPolicy: IfNotPresent
@@ -1666,7 +1668,7 @@ spec:
         - --leader-election-namespace=holdfast-system
         - --handle-volume-inuse-error=false
         securityContext: *none
-        resources: {"requests":{"cpu":"10m","memory":"32Mi"}}
+        resources: {"limits":{"memory":"4Gi"},"requests":{"cpu":"10m","memory":"32Mi"}}
 
 ---
 # Source: holdfast/templates/45-web.yaml
@@ -1841,7 +1843,7 @@ template:
       imagePullPolicy: IfNotPresent
       command: [/usr/bin/holdfast-controller, guard, $(HOLDFAST_PLACEMENT_SERVICE_HOST)]
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-      resources: {"requests":{"cpu":"1m","memory":"16Mi"}}
+      resources: {"limits":{"memory":"1Gi"},"requests":{"cpu":"1m","memory":"16Mi"}}
       # The port closes when no holdfast-web pod has been reachable for 30 s. An unready guard can be evicted.
       readinessProbe: {tcpSocket: {port: 7431}, periodSeconds: 3, timeoutSeconds: 3}
 ---
@@ -2460,16 +2462,26 @@ spec:
     - {apiGroups: [scheduling.k8s.io], apiVersions: [v1], resources: [priorityclasses], resourceNames: [holdfast-controller], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
-    - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
+    - {apiGroups: [""], apiVersions: [v1], resources: [secrets, nodes], operations: [UPDATE]}
   matchConditions:
   # Helm could not upgrade a release whose record says that it is being uninstalled.
   - name: is-no-other-secret
     expression: >-
       request.kind.kind != "Secret" || (object.metadata.name.startsWith("sh.helm.release.v1.holdfast.") &&
       object.metadata.?labels.status.orValue("") == "uninstalling")
+  - name: is-no-other-node
+    expression: request.kind.kind != "Node" || (object.metadata.name == params.metadata.name && "holdfast.dev/node" in object.metadata.labels)
   variables:
   - name: isRemoval
     expression: request.operation == "DELETE" || request.kind.kind == "Secret"
+  - name: isUpdate
+    expression: request.operation == "UPDATE" && request.kind.kind == "DaemonSet"
+  # The labels of `nodeSelector` that an update takes off a node.
+  - name: lostLabels
+    expression: >-
+      dyn({"kubernetes.io/os":"linux"}).filter(key,
+      request.kind.kind == "Node" && dyn({"kubernetes.io/os":"linux"})[?key] == oldObject.metadata.labels[?key] &&
+      object.metadata.labels[?key] != oldObject.metadata.labels[?key])
   # The pod before and after the update.
   - name: pods
     expression: "[dyn(oldObject).spec.template.spec, dyn(object).spec.template.spec]"
@@ -2495,18 +2507,25 @@ spec:
   validations:
   - expression: "!variables.isRemoval"
     message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace holdfast-system` first
-  - expression: variables.isRemoval || variables.directories[0] == variables.directories[1]
+  - expression: >-
+      !variables.isUpdate || variables.directories[0] == variables.directories[1]
     messageExpression: >-
       "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
       ", run `holdfast uninstall` and move them first"
-  - expression: variables.isRemoval || !variables.isSelected[0] || variables.isSelected[1]
+  - expression: >-
+      !variables.isUpdate || !variables.isSelected[0] || variables.isSelected[1]
     messageExpression: >-
       "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
       "; label that node. If you have drained its replicas and pods, remove its label holdfast.dev/node"
-  - expression: variables.isRemoval || !variables.isTolerated[0] || variables.isTolerated[1]
+  - expression: >-
+      !variables.isUpdate || !variables.isTolerated[0] || variables.isTolerated[1]
     messageExpression: >-
       "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
       "; tolerate its taints. If you have drained its replicas and pods, remove its label holdfast.dev/node"
+  - expression: size(variables.lostLabels) == 0
+    messageExpression: >-
+      "nodeSelector: without its label " + variables.lostLabels[0] + ", Holdfast would leave node " + params.metadata.name +
+      ". If you have drained its replicas and pods, remove its label holdfast.dev/node as well"
 ---
 # Source: holdfast/templates/92-installation-policies.yaml
 apiVersion: admissionregistration.k8s.io/v1

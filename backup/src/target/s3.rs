@@ -1,6 +1,7 @@
 //! A bucket as an object store.
 
 use crate::error::{Error, Result};
+use client::credentials::Cipher;
 use core::time::Duration;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::client::{
@@ -65,7 +66,7 @@ pub fn store(
     timeout: Duration,
 ) -> Result<impl ObjectStore + use<>> {
     // An error means that there is a provider already.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = Cipher::of_this_processor().provider().install_default();
     let mut builder = AmazonS3Builder::new()
         .with_client_options(client_options(settings, timeout)?)
         .with_http_connector(Connector)

@@ -52,7 +52,8 @@ const CLUSTER_KINDS: &str = "csidrivers,storageclasses,priorityclasses,clusterro
 const BACKUP_POLICY: &str = "holdfast-backup-targets";
 /// Cluster-scoped kinds that only some clusters support, as `kubectl api-resources -o name` prints
 /// them.
-const OPTIONAL_KINDS: [&str; 4] = [
+const OPTIONAL_KINDS: [&str; 5] = [
+    "securitycontextconstraints.security.openshift.io",
     "volumeattributesclasses.storage.k8s.io",
     "volumesnapshotclasses.snapshot.storage.k8s.io",
     "volumegroupsnapshotclasses.groupsnapshot.storage.k8s.io",

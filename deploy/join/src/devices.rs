@@ -2,16 +2,14 @@
 
 use crate::cluster::reach;
 use crate::files::{FD_STORE_SOCKET, control};
-use crate::handover::Role;
-use client::api::Attachment;
 use client::credentials::Credentials;
 use frontend::select::{FUSE_RESEND_SINCE, Kind};
 use k8s::Objects;
 use k8s_openapi::api::apps::v1::DaemonSet;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node that is down stalls the update of the fd stores, and this update may be its repair.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -25,18 +23,8 @@ pub struct Devices<'a> {
 }
 
 impl Devices<'_> {
-    /// Returns at once if no replicator is running.
-    pub async fn wait_until_preserved(&self) {
-        let begun = Instant::now();
-        while Role::new("replicator").is_taken().await
-            && let Some(reason) = self.obstacle(begun.elapsed()).await
-        {
-            tracing::warn!("the update waits because {reason}");
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    async fn obstacle(&self, waited: Duration) -> Option<String> {
+    /// Why the running replicator must not be restarted yet, after the update has `waited` so long.
+    pub(crate) async fn obstacle(&self, waited: Duration) -> Option<String> {
         // If the fd store and the replicator stopped at the same moment, each could leave the devices to the other.
         if waited < ROLLOUT_TIMEOUT {
             match self.daemon_sets.get("holdfast-devices").await {
@@ -46,15 +34,18 @@ impl Devices<'_> {
             }
         }
         if let Err(error) =
-            hostio::unix::connect(&self.directory.join(FD_STORE_SOCKET), POLL_INTERVAL)
+            hostio::unix::connect(&self.directory.join(FD_STORE_SOCKET), CALL_TIMEOUT)
         {
             return Some(format!("this node's holdfast-devices pod does not run: {error}"));
         }
+        if hostio::process::kernel_version() >= FUSE_RESEND_SINCE {
+            return None;
+        }
         // A replicator that does not answer may need this update.
         let replicator = reach(&[control(self.address)], Some(self.credentials)).await.ok()?;
-        let attachments =
-            replicator.with_deadline(2 * POLL_INTERVAL).get_node().await.ok()?.attachments;
-        would_fail(&attachments, hostio::process::kernel_version()).then(|| {
+        let attachments = replicator.with_deadline(CALL_TIMEOUT).get_node().await.ok()?.attachments;
+        // Release 0.4.0 falls back on fuse-loop where the module `nbd` is not loaded.
+        attachments.iter().any(|attachment| attachment.frontend == Kind::FuseLoop.name()).then(|| {
             "fuse-loop devices do not survive it on this kernel; drain this node with `kubectl drain`".to_owned()
         })
     }
@@ -69,12 +60,6 @@ fn is_rolled_out(daemon_set: &DaemonSet) -> bool {
             && status.updated_number_scheduled == Some(status.desired_number_scheduled)
     });
     is_current || strategy == Some("OnDelete")
-}
-
-/// Release 0.4.0 falls back on fuse-loop where the module `nbd` is not loaded.
-fn would_fail(attachments: &[Attachment], kernel: (u32, u32)) -> bool {
-    kernel < FUSE_RESEND_SINCE
-        && attachments.iter().any(|attachment| attachment.frontend == Kind::FuseLoop.name())
 }
 
 #[cfg(test)]
@@ -98,15 +83,5 @@ mod tests {
             assert_eq!(is_rolled_out(&daemon_set), expected, "{strategy} {observed} {updated}");
         }
         Ok(())
-    }
-
-    #[test]
-    fn only_fuse_loop_on_an_old_kernel_would_fail() {
-        let with = |frontend: &str| {
-            [Attachment { frontend: frontend.to_owned(), ..Attachment::default() }]
-        };
-        assert!(would_fail(&with("fuse-loop"), (6, 8)));
-        assert!(!would_fail(&with("fuse-loop"), (6, 9)));
-        assert!(!would_fail(&with("kernel-nbd"), (6, 8)));
     }
 }

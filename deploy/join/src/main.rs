@@ -153,10 +153,8 @@ async fn run(arguments: Arguments) -> Result<()> {
         if entry.prepared {
             let daemon_sets = kubernetes.namespaced(&arguments.namespace);
             let address = &node.address;
-            Devices { daemon_sets, directory, address, credentials: &credentials }
-                .wait_until_preserved()
-                .await;
-            join::update::wait_until_safe(name, &cluster::members(&registry), &credentials).await;
+            let devices = Devices { daemon_sets, directory, address, credentials: &credentials };
+            join::update::wait_until_safe(name, &cluster::members(&registry), &devices).await;
         }
         // A former member stays one unless the cluster reports otherwise, because the cluster may
         // need its vote to elect a leader.

@@ -5,9 +5,9 @@
 //! so every wait ends by itself, except the one for a node that does not respond.
 
 use crate::cluster::reach;
+use crate::devices::Devices;
 use crate::handover::Role;
 use client::api::TaskKind;
-use client::credentials::Credentials;
 use health::maintenance::{Decision, may_stop};
 use health::{Observation, Observer};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,11 +20,17 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Returns when the replicator of node `name` may be restarted, and at once if none is running.
-pub async fn wait_until_safe(name: &str, members: &[String], credentials: &Credentials) {
+pub async fn wait_until_safe(name: &str, members: &[String], devices: &Devices<'_>) {
     let begun = Instant::now();
     let mut wait = Wait::default();
     while Role::new("replicator").is_taken().await {
-        let seen = match reach(members, Some(credentials)).await {
+        if let Some(reason) = devices.obstacle(begun.elapsed()).await {
+            tracing::warn!("the update waits because {reason}");
+            wait = Wait::since(begun.elapsed());
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
+        let seen = match reach(members, Some(devices.credentials)).await {
             Ok(client) => Observer::new(client).observe().await,
             Err(error) => {
                 Observation { leader_error: Some(error.to_string()), ..Observation::default() }
@@ -49,6 +55,11 @@ struct Wait {
 }
 
 impl Wait {
+    /// A wait whose timeouts count from `now`.
+    fn since(now: Duration) -> Self {
+        Self { last_leader: now, stalled_since: now, resynced: BTreeMap::new() }
+    }
+
     /// Why the update must wait; `None` if it may go on.
     fn reason(&mut self, seen: &Observation, name: &str, now: Duration) -> Option<String> {
         let reason = match may_stop(seen, name, &BTreeSet::new()) {

@@ -87,6 +87,8 @@ admissionPolicies:
   auditOnly: []
   # Where the Secrets of encrypted volumes may be, besides Holdfast's namespace and that of their claim.
   secretNamespaces: []
+# On OpenShift: adds the SecurityContextConstraints that admit Holdfast's pods.
+securityContextConstraints: false
 networkPolicies:
   # Closes the ports of Holdfast's pods, except these four. It has no effect unless the network plugin enforces NetworkPolicies.
   enabled: true
@@ -177,7 +179,7 @@ ca:
   # If set, it replaces the other node selectors. The CA needs no replicator on its node.
   nodeSelector: {}
 
-# By container.
+# By container. Without `limits.memory`, all but the mover get a limit far above their needs, which on the nodes follows from `pools`.
 resources:
   # Set no CPU limit: a replicator that gets no CPU time for 3 s is considered down. Allow 60 MB of memory for each TiB allocated in
   # the node's pool. The init container reads the pool too, and gets the same resources.

@@ -552,6 +552,60 @@ fn only_holdfast_web_listens_by_default_and_it_has_a_memory_limit() {
     }
 }
 
+/// Talos spares a pod only if each of its containers has a limit.
+#[test]
+fn every_container_has_a_memory_limit_and_reserves_less() {
+    for (name, spec) in pods() {
+        for container in spec.containers.iter().chain(spec.init_containers.iter().flatten()) {
+            let resources = serde_json::to_value(&container.resources).unwrap();
+            assert!(resources["limits"]["memory"].is_string(), "{name} {}", container.name);
+            assert!(resources["requests"]["memory"].is_string(), "{name} {}", container.name);
+        }
+    }
+}
+
+#[test]
+fn memory_limit_of_the_replicator_follows_the_largest_node() {
+    for (value, request, limit) in [
+        ("replicator.bufferMiB=96", "256Mi", "5Gi"),
+        ("replicator.bufferMiB=4096", "256Mi", "21Gi"),
+        (
+            r#"pools.default=[{"file":"a","size":"10Ti"},{"loop":"b","size":"10.5T"}]"#,
+            "256Mi",
+            "10Gi",
+        ),
+        (r#"pools.nodes={"a":[{"device":"/dev/a"}],"b":[]}"#, "256Mi", "20Gi"),
+        (r#"resources.replicator.requests.memory="7.5Gi""#, "7.5Gi", "12Gi"),
+        ("resources.replicator.requests=null", "0", "5Gi"),
+        (r#"resources.replicator.limits.memory="1Gi""#, "256Mi", "1Gi"),
+    ] {
+        let all = documents_with(&format!("--set-json {value}"));
+        let node = all.iter().rfind(|document| kind(document) == "DaemonSet").unwrap();
+        let resources = &node["spec"]["template"]["spec"]["containers"][0]["resources"];
+        assert_eq!(resources["requests"]["memory"], request, "{value}");
+        assert_eq!(resources["limits"]["memory"], limit, "{value}");
+    }
+}
+
+#[test]
+fn openshift_admits_every_account_and_only_the_nodes_are_privileged() {
+    let all = documents_with("--set securityContextConstraints=true");
+    let constraints: Vec<_> =
+        all.iter().filter(|document| kind(document) == "SecurityContextConstraints").collect();
+    for document in &all {
+        let pod = document.pointer("/spec/template/spec").or(document.pointer("/template/spec"));
+        let Some(pod) = pod else { continue };
+        let account = pod["serviceAccountName"].as_str().unwrap_or("default");
+        let user = format!("system:serviceaccount:holdfast-system:{account}");
+        let own = constraints.iter().find(|own| texts(&own["users"]).contains(&user)).unwrap();
+        assert_eq!(own["allowPrivilegedContainer"], kind(document) == "DaemonSet", "{user}");
+        for volume in pod["volumes"].as_array().into_iter().flatten() {
+            let mut sources = volume.as_object().unwrap().keys().filter(|key| *key != "name");
+            assert!(sources.all(|source| texts(&own["volumes"]).contains(source)), "{volume}");
+        }
+    }
+}
+
 #[test]
 fn every_policy_is_enforced_unless_it_is_named_as_audit_only() {
     let documents = documents_with("--set admissionPolicies.auditOnly={holdfast-guards}");

@@ -36,6 +36,7 @@ const FILES: &[(&str, &str)] = embed![
     "templates/91-pod-policies.yaml",
     "templates/92-installation-policies.yaml",
     "templates/95-network.yaml",
+    "templates/96-openshift.yaml",
     "templates/NOTES.txt",
     "templates/_helpers.tpl",
     "values.schema.json",

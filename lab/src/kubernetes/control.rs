@@ -46,12 +46,14 @@ pub(super) fn start(cluster: &Cluster) -> Result<()> {
 }
 
 /// The flags of an API server at `address` that has etcd on its own host, and its certificates in `pki`.
+/// It checks owner references, as OpenShift does.
 pub(super) fn api_flags(cluster: &Cluster, pki: &str, address: IpAddr) -> String {
     let (services, _) = cluster.services();
     format!(
         "--etcd-servers=http://127.0.0.1:2379 --advertise-address={address} --secure-port={API_PORT} \
          --service-cluster-ip-range={services} --authorization-mode=Node,RBAC --allow-privileged=true \
-         --enable-admission-plugins=NodeRestriction --kubelet-preferred-address-types=InternalIP \
+         --enable-admission-plugins=NodeRestriction,OwnerReferencesPermissionEnforcement \
+         --kubelet-preferred-address-types=InternalIP \
          --client-ca-file={pki}/ca.crt --tls-cert-file={pki}/api.crt --tls-private-key-file={pki}/api.key \
          --kubelet-client-certificate={pki}/admin.crt --kubelet-client-key={pki}/admin.key \
          --service-account-issuer=https://kubernetes.default.svc --service-account-key-file={pki}/accounts.pub \

@@ -16,6 +16,7 @@ mod faults;
 mod files;
 mod leaders;
 mod network;
+mod network_policies;
 mod node;
 mod objects;
 mod stacked;

@@ -67,7 +67,8 @@ for setting in vm/overcommit_memory=1 vm/panic_on_oom=0 kernel/panic=10 kernel/p
 done
 kubelet_root=/var/lib/kubelet
 proxy_mode=nftables
-# Tests put commands here that change the node, or these two variables, while nothing runs on it.
+selinux=false
+# Tests put commands here that change the node, or these three variables, while nothing runs on it.
 for hook in /var/boot.d/*; do [ ! -f "$hook" ] || . "$hook"; done
 mount --make-rshared /
 case $address in
@@ -86,6 +87,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 [plugins."io.containerd.grpc.v1.cri"]
   sandbox_image = "localhost/pause:1"
   disable_apparmor = true
+  enable_selinux = $selinux
   restrict_oom_score_adj = true
   netns_mounts_under_state_dir = true
 [plugins."io.containerd.grpc.v1.cri".cni]
@@ -118,7 +120,7 @@ keep() { # SERVICE COMMAND...: restarts it whenever it exits
     sleep 1
   done
 }
-# A stacked control plane has one file of flags for each component.
+# Further daemons, such as those of a stacked control plane, have one file of flags each.
 for flags in /run/node/services/*; do
   [ -f "$flags" ] || continue
   keep "${flags##*/}" "/run/programs/${flags##*/}" $(cat "$flags") &

@@ -2,7 +2,10 @@
 //! installed.
 
 use super::cluster::State;
-use super::{Cluster, Tuning, balancer, certificates, chart, control, files, objects, stacked};
+use super::{
+    Cluster, Tuning, balancer, certificates, chart, control, files, network_policies, objects,
+    stacked,
+};
 use crate::net;
 use crate::state::{Registry, check_nodes};
 use anyhow::{Result, bail, ensure};
@@ -44,6 +47,9 @@ pub struct Variant {
         conflicts_with_all = ["ipv6", "guests"]
     )]
     pub stacked: Option<Tuning>,
+    /// Enforce NetworkPolicies with kube-router, as k3s does. `scripts/kubernetes-addons` builds it.
+    #[arg(long, env = "HOLDFAST_LAB_NETWORK_POLICIES", conflicts_with = "ipv6")]
+    pub network_policies: bool,
     /// Shell commands that each node runs at boot, before containerd starts.
     #[arg(long, value_name = "FILE")]
     pub boot_script: Option<PathBuf>,
@@ -111,6 +117,9 @@ impl Cluster {
             }
             if let Some(tuning) = cluster.stacked {
                 stacked::configure(&cluster, node, tuning)?;
+            }
+            if plan.variant.network_policies {
+                network_policies::configure(&cluster, node)?;
             }
             cluster.boot(node)?;
         }

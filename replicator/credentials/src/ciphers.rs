@@ -5,7 +5,6 @@
 
 use rustls::CipherSuite;
 use rustls::crypto::{CryptoProvider, ring};
-use std::sync::Arc;
 
 /// What a processor does fastest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +21,15 @@ impl Cipher {
     }
 
     /// All suites, beginning with this cipher.
-    pub(crate) fn provider(self) -> Arc<CryptoProvider> {
+    #[must_use]
+    pub fn provider(self) -> CryptoProvider {
         let first = match self {
             Self::AesGcm => CipherSuite::TLS13_AES_128_GCM_SHA256,
             Self::ChaCha20 => CipherSuite::TLS13_CHACHA20_POLY1305_SHA256,
         };
         let mut provider = ring::default_provider();
         provider.cipher_suites.sort_by_key(|suite| suite.suite() != first);
-        Arc::new(provider)
+        provider
     }
 
     /// Completes the configuration of a server that was built with [`Self::provider`].
@@ -63,19 +63,20 @@ mod tests {
     use rustls::pki_types::PrivateKeyDer;
     use rustls::version::TLS13;
     use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
+    use std::sync::Arc;
 
     /// The suite that the server chooses from the client's first message.
     fn negotiate(client: Cipher, server: Cipher) -> CipherSuite {
         let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
         let key = PrivateKeyDer::Pkcs8(own.signing_key.serialize_der().into());
-        let mut server_config = ServerConfig::builder_with_provider(server.provider())
+        let mut server_config = ServerConfig::builder_with_provider(server.provider().into())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .with_no_client_auth()
             .with_single_cert(vec![own.cert.der().clone()], key)
             .unwrap();
         server.apply_to(&mut server_config);
-        let client_config = ClientConfig::builder_with_provider(client.provider())
+        let client_config = ClientConfig::builder_with_provider(client.provider().into())
             .with_protocol_versions(&[&TLS13])
             .unwrap()
             .with_root_certificates(RootCertStore::empty())

@@ -83,7 +83,7 @@ fn refuse(what: impl ToString) -> Error {
 }
 
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Cipher::of_this_processor().provider()
+    Cipher::of_this_processor().provider().into()
 }
 
 impl TlsIdentity {

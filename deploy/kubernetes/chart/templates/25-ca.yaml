@@ -119,4 +119,4 @@ subjects:
         {{- if .Values.snapshots.metadata }}
         args: [--snapshot-metadata]
         {{- end }}
-        resources: {{ toJson .Values.resources.ca }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.ca 1) }}

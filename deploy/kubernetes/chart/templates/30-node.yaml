@@ -1,5 +1,6 @@
 {{- $directory := clean .Values.directory }}
 {{- $kubelet := clean .Values.kubeletDirectory }}
+{{- $limit := include "holdfast.replicatorLimit" . }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -28,6 +29,8 @@ spec:
       annotations: {{ toJson .Values.podAnnotations }}
     spec:
       {{- include "holdfast.nodePod" . | nindent 6 }}
+      # Only for OpenShift, which grants privileges to service accounts.
+      serviceAccountName: holdfast-node
       automountServiceAccountToken: false
       containers:
       - name: fd-store
@@ -37,7 +40,7 @@ spec:
         command: [/usr/bin/fd-store, --socket, {{ $directory }}/fd-store.sock, --grace-seconds, "120"]
         # Needed to detach loop devices and to unmount on the host.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {{ toJson .Values.resources.fdStore }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.fdStore 1) }}
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}, mountPropagation: Bidirectional}
         - {name: dev, mountPath: /dev}
@@ -90,7 +93,7 @@ spec:
         {{- end }}
         # Needed to open the pool's device.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {{ toJson .Values.resources.replicator }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.replicator $limit) }}
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}}
         - {name: dev, mountPath: /dev}
@@ -127,7 +130,7 @@ spec:
         - *pod
         # Needed for /dev/fuse, loop devices, mounts and io_uring; no smaller set of privileges covers them all.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {{ toJson .Values.resources.replicator }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.replicator $limit) }}
         # A rolling update proceeds only when this node's replicas are in sync. This is not a readinessProbe, because Kubernetes replaces all unready pods at once regardless of maxUnavailable, and pods could be unready just because they wait for another node that stays down.
         startupProbe:
           exec: {command: [/usr/bin/holdfast-handover, --probe, replicator, "--", /usr/bin/holdfast, --timeout, "4", node, ready]}
@@ -148,7 +151,8 @@ spec:
         env: [*pod]
         # Needed for mounts that propagate to other pods.
         securityContext: {privileged: true, readOnlyRootFilesystem: true}
-        resources: {{ toJson .Values.resources.csiNode }}
+        {{- /* It also runs the NFS servers, and filesystem checks, whose memory grows with the volumes. */}}
+        resources: {{ include "holdfast.resources" (list .Values.resources.csiNode (mul 2 $limit)) }}
         startupProbe:
           exec: {command: [/usr/bin/holdfast-handover, --probe, csi-node, "--", /usr/bin/csi-node, --probe, --endpoint=unix:///csi/csi.sock]}
           periodSeconds: 2
@@ -177,7 +181,7 @@ spec:
         env: *node
         # Runs as root without capabilities, to replace a root-owned file on the host.
         securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}, seLinuxOptions: {type: spc_t}}
-        resources: {{ toJson .Values.resources.nodeSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.nodeSidecars 1) }}
         volumeMounts:
         - {name: directory, mountPath: {{ $directory }}, mountPropagation: HostToContainer}
       volumes:

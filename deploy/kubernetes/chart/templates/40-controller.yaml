@@ -26,7 +26,7 @@
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         # No container of this pod needs access to the host.
         securityContext: &none {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-        resources: {{ toJson .Values.resources.controller }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controller 4) }}
         # A rolling update keeps the old pods until the CA has served a new one.
         startupProbe:
           exec: {command: [/usr/bin/holdfast-controller, has-certificate, /dev/shm/failover.pem]}
@@ -54,7 +54,7 @@
         env:
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         securityContext: *none
-        resources: {{ toJson .Values.resources.controllerSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controllerSidecars 4) }}
         livenessProbe:
           exec: {command: [/usr/bin/csi-controller, --probe, --endpoint=unix:///dev/shm/csi.sock]}
           initialDelaySeconds: 30
@@ -82,7 +82,7 @@
         - {name: NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
         - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         securityContext: *none
-        resources: {{ toJson .Values.resources.controllerSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controllerSidecars 4) }}
       - name: resizer
         image: {{ .Values.sidecars.resizer.repository }}:{{ .Values.sidecars.resizer.tag }}
         imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -95,7 +95,7 @@
         - --leader-election-namespace={{ .Release.Namespace }}
         - --handle-volume-inuse-error=false
         securityContext: *none
-        resources: {{ toJson .Values.resources.controllerSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controllerSidecars 4) }}
       {{- if .Values.snapshots.enabled }}
       - name: snapshotter
         image: {{ .Values.sidecars.snapshotter.repository }}:{{ .Values.sidecars.snapshotter.tag }}
@@ -110,7 +110,7 @@
         - --leader-election
         - --leader-election-namespace={{ .Release.Namespace }}
         securityContext: *none
-        resources: {{ toJson .Values.resources.controllerSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controllerSidecars 4) }}
       {{- end }}
       {{- if .Values.snapshots.metadata }}
       - name: snapshot-metadata
@@ -125,5 +125,5 @@
         ports: [{name: metadata, containerPort: 7450}]
         volumeMounts: [{name: metadata-certificate, mountPath: /etc/certificate, readOnly: true}]
         securityContext: *none
-        resources: {{ toJson .Values.resources.controllerSidecars }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.controllerSidecars 4) }}
       {{- end }}

@@ -22,7 +22,7 @@ template:
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       command: [/usr/bin/holdfast-controller, guard, $(HOLDFAST_PLACEMENT_SERVICE_HOST)]
       securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
-      resources: {{ toJson .Values.resources.nodeSidecars }}
+      resources: {{ include "holdfast.resources" (list .Values.resources.nodeSidecars 1) }}
       # The port closes when no holdfast-web pod has been reachable for 30 s. An unready guard can be evicted.
       readinessProbe: {tcpSocket: {port: 7431}, periodSeconds: 3, timeoutSeconds: 3}
 ---

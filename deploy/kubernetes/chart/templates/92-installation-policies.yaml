@@ -60,16 +60,29 @@ metadata:
     {{- end }}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
-    - {apiGroups: [""], apiVersions: [v1], resources: [secrets], operations: [UPDATE]}
+    {{- if .Values.securityContextConstraints }}
+    - {apiGroups: [security.openshift.io], apiVersions: [v1], resources: ["*"], resourceNames: [holdfast, holdfast-node], operations: [DELETE]}
+    {{- end }}
+    - {apiGroups: [""], apiVersions: [v1], resources: [secrets, nodes], operations: [UPDATE]}
   matchConditions:
   # Helm could not upgrade a release whose record says that it is being uninstalled.
   - name: is-no-other-secret
     expression: >-
       request.kind.kind != "Secret" || (object.metadata.name.startsWith("sh.helm.release.v1.{{ .Release.Name }}.") &&
       object.metadata.?labels.status.orValue("") == "uninstalling")
+  - name: is-no-other-node
+    expression: request.kind.kind != "Node" || (object.metadata.name == params.metadata.name && "holdfast.dev/node" in object.metadata.labels)
   variables:
   - name: isRemoval
     expression: request.operation == "DELETE" || request.kind.kind == "Secret"
+  - name: isUpdate
+    expression: request.operation == "UPDATE" && request.kind.kind == "DaemonSet"
+  # The labels of `nodeSelector` that an update takes off a node.
+  - name: lostLabels
+    expression: >-
+      dyn({{ toJson (default dict .Values.nodeSelector) }}).filter(key,
+      request.kind.kind == "Node" && dyn({{ toJson (default dict .Values.nodeSelector) }})[?key] == oldObject.metadata.labels[?key] &&
+      object.metadata.labels[?key] != oldObject.metadata.labels[?key])
   # The pod before and after the update.
   - name: pods
     expression: "[dyn(oldObject).spec.template.spec, dyn(object).spec.template.spec]"
@@ -95,18 +108,25 @@ metadata:
   validations:
   - expression: "!variables.isRemoval"
     message: Holdfast is still installed on the nodes; to remove it, run `holdfast uninstall --namespace {{ .Release.Namespace }}` first
-  - expression: variables.isRemoval || variables.directories[0] == variables.directories[1]
+  - expression: >-
+      !variables.isUpdate || variables.directories[0] == variables.directories[1]
     messageExpression: >-
       "directory: the nodes' data are in " + variables.directories[0] + "; to use " + variables.directories[1] +
       ", run `holdfast uninstall` and move them first"
-  - expression: variables.isRemoval || !variables.isSelected[0] || variables.isSelected[1]
+  - expression: >-
+      !variables.isUpdate || !variables.isSelected[0] || variables.isSelected[1]
     messageExpression: >-
       "nodeSelector: the new selector or affinity would take Holdfast off node " + params.metadata.name +
       "; label that node. If you have drained its replicas and pods, remove its label holdfast.dev/node"
-  - expression: variables.isRemoval || !variables.isTolerated[0] || variables.isTolerated[1]
+  - expression: >-
+      !variables.isUpdate || !variables.isTolerated[0] || variables.isTolerated[1]
     messageExpression: >-
       "node.tolerations: the new list would take Holdfast off node " + params.metadata.name +
       "; tolerate its taints. If you have drained its replicas and pods, remove its label holdfast.dev/node"
+  - expression: size(variables.lostLabels) == 0
+    messageExpression: >-
+      "nodeSelector: without its label " + variables.lostLabels[0] + ", Holdfast would leave node " + params.metadata.name +
+      ". If you have drained its replicas and pods, remove its label holdfast.dev/node as well"
 {{- if .Values.backups.enabled }}
 ---
 {{- include "holdfast.lastingPolicy" (list . "holdfast-backup-targets" "{}") }}

@@ -28,6 +28,41 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 {{ dict "default" (default list .Values.pools.default) "nodes" (default dict .Values.pools.nodes) "zones" (default dict .Values.zones) | toJson }}
 {{- end }}
 
+{{/* A quantity, in GiB. */}}
+{{- define "holdfast.gibibytes" -}}
+{{- $number := regexFind "^[0-9.]+(e[-+]?[0-9]+)?" (toString .) }}
+{{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 }}
+{{- divf (mulf $number (get $units (toString . | trimPrefix $number | trimSuffix "B"))) 1073741824 }}
+{{- end }}
+
+{{/* The memory limit of a replicator, in GiB: four times what its buffers and the full pools of the largest node need, and 4 GiB for
+pools that the chart does not know. A device counts as 64 TiB, because its size is unknown too. */}}
+{{- define "holdfast.replicatorLimit" -}}
+{{- $most := 0.0 }}
+{{- range append (values (default dict .Values.pools.nodes)) .Values.pools.default }}
+  {{- $megabytes := 0.0 }}
+  {{- range . }}
+    {{- $tebibytes := divf (include "holdfast.gibibytes" (.size | default "64Ti")) 1024 }}
+    {{- $megabytes = addf $megabytes 40 (mulf $tebibytes 60) }}
+  {{- end }}
+  {{- $most = maxf $most $megabytes }}
+{{- end }}
+{{- divf (addf $most .Values.replicator.bufferMiB) 256 | ceil | add 4 }}
+{{- end }}
+
+{{/* The resources of a container, with a memory limit unless they have one. Talos kills a pod under memory pressure if one of its
+containers has none. Takes (list RESOURCES GIBIBYTES); a large request raises the limit. */}}
+{{- define "holdfast.resources" -}}
+{{- $given := first . | default dict | deepCopy }}
+{{- if not (dig "limits" "memory" "" $given) }}
+  {{- /* Without a request, Kubernetes would reserve the whole limit. */}}
+  {{- $request := dig "requests" "memory" "0" $given }}
+  {{- $limit := include "holdfast.gibibytes" $request | floor | add (last .) }}
+  {{- $given = merge $given (dict "requests" (dict "memory" $request) "limits" (dict "memory" (printf "%dGi" $limit))) }}
+{{- end }}
+{{- toJson $given }}
+{{- end }}
+
 {{/* The annotations of an object that Helm, Argo CD and Flux must leave to `holdfast uninstall`. */}}
 {{- define "holdfast.keep" -}}
 {helm.sh/resource-policy: keep, argocd.argoproj.io/sync-options: "Prune=false,Delete=false", kustomize.toolkit.fluxcd.io/prune: disabled}

@@ -79,6 +79,13 @@ fn harmful_values_are_refused(lab: &Lab, commit: &Commit) {
     }
     lab.run("kubectl taint node n2 example.com/reserved-");
 
+    lab.run("kubectl label nodes --all storage=here");
+    lab.run(&commit.with_values("--set nodeSelector.storage=here").reconciliation());
+    lab.says("kubectl label node n2 storage- --dry-run=server", "without its label storage");
+    lab.run("kubectl label node n2 other=label; kubectl label node n2 other-");
+    lab.run(&commit.reconciliation());
+    lab.ready(3);
+
     let rule = r#"{"key": "kubernetes.io/hostname", "operator": "NotIn", "values": ["n3"]}"#;
     let required = format!(
         r#"{{"requiredDuringSchedulingIgnoredDuringExecution": {{"nodeSelectorTerms": [{{"matchExpressions": [{rule}]}}]}}}}"#

@@ -1,8 +1,10 @@
 //! Installs Holdfast with Helm, as docs/install.md describes. Each scenario needs a bare lab cluster
 //! of its own shape, which `scripts/kubernetes-installation` creates.
 
+mod flux;
 mod gitops;
 mod reconciler;
+mod selinux;
 mod shared;
 mod small;
 mod support;

@@ -1,6 +1,7 @@
-//! A shared volume on n2 and n3, which run in user-mode Linux and so have an NFS client.
+//! A shared volume on n2 and n3, which run in user-mode Linux and so have an NFS client. All nodes
+//! enforce NetworkPolicies.
 
-use super::support::{Lab, POOL, helm};
+use super::support::{GUEST_VALUES, Lab, POOL, SLOW_PROBES, helm};
 use kubernetes::KUBECTL_TIMEOUT;
 use kubernetes::fixture::SYSTEM;
 use serde_json::Value;
@@ -8,14 +9,8 @@ use serde_json::Value;
 const EXAMPLE: &str = include_str!("../../../../examples/shared-volume.yaml");
 const GUESTS: [&str; 2] = ["n2", "n3"];
 
-/// A guest has one slow processor, so it runs as little as possible and gets long timeouts.
-/// That processor must fit two node pods during an update, and leave time for the NFS server.
-const VALUES: &str = r"--set 'controller.nodeSelector.kubernetes\.io/hostname=n1,controller.replicas=1' \
-    --set resources.replicator.requests.cpu=200m,resources.csiNode.requests.cpu=250m \
-    --set drainProtection.enabled=false,timeoutSeconds.link=9,timeoutSeconds.node=20,timeoutSeconds.disk=30";
-/// A guest needs seconds to start a process in a container, so it also gets fewer and longer probes.
-const SLOW_PROBES: &str =
-    r"sed -i -E 's/^ *(period|timeout)Seconds: [0-9]+$/&0/' chart/templates/30-node.yaml";
+/// A guard would load the guests, and the closed port shows that the policies are enforced.
+const VALUES: &str = "--set 'drainProtection.enabled=false,networkPolicies.from.metrics[0].ipBlock.cidr=192.0.2.0/24'";
 
 #[test]
 #[ignore = "only in `make prove`"]
@@ -24,10 +19,11 @@ fn pods_without_root_share_a_claim_and_outlive_its_server() {
         return;
     };
     lab.run(SLOW_PROBES);
-    lab.run(&helm(&format!("{VALUES} --set-json 'pools.default={POOL}'")));
+    lab.run(&helm(&format!("{GUEST_VALUES} {VALUES} --set-json 'pools.default={POOL}'")));
     lab.ready(3);
     let [on_server, on_client] = start_a_pod_on_each_guest(&lab);
     lab.says("kubectl holdfast why shared-files", "is shared by n2 (server), n3 and");
+    only_open_ports_are_reachable(&lab, &on_client);
     for (reader, writer) in [(&on_server, &on_client), (&on_client, &on_server)] {
         lab.says(&exec(reader, &format!("stat -c %u:%g /data/{writer}")), "1000:1000");
     }
@@ -54,6 +50,14 @@ fn pods_without_root_share_a_claim_and_outlive_its_server() {
 
     lab.run("kubectl delete deployment shared-files");
     lab.says("kubectl holdfast volume get shared-files", "detached");
+}
+
+fn only_open_ports_are_reachable(lab: &Lab, from: &str) {
+    let web = lab.0.get(&["pods", "-n", SYSTEM, "-l", "app.kubernetes.io/component=web"]).unwrap();
+    let address = web["items"][0]["status"]["podIP"].as_str().unwrap();
+    let connect = format!("kubectl exec {from} -- bash -c 'exec 3<>/dev/tcp/{address}/$0'");
+    lab.run(&format!("{connect} 7430"));
+    lab.says(&format!("{connect} 7427"), "Connection refused");
 }
 
 /// The example's container exits at its first I/O error.

@@ -7,6 +7,15 @@ use std::process::Command;
 /// The default pool, except that it takes no space from the test machine.
 pub const POOL: &str = r#"[{"file":"pool","size":"20Gi","sparse":true}]"#;
 
+/// A guest has one slow processor, so it runs as little as possible and gets long timeouts.
+/// That processor must fit two node pods during an update, and leave time for the NFS server.
+pub const GUEST_VALUES: &str = r"--set 'controller.nodeSelector.kubernetes\.io/hostname=n1,controller.replicas=1' \
+    --set resources.replicator.requests.cpu=200m,resources.csiNode.requests.cpu=250m \
+    --set timeoutSeconds.link=9,timeoutSeconds.node=20,timeoutSeconds.disk=30";
+/// A guest needs seconds to start a process in a container, so it also gets fewer and longer probes.
+pub const SLOW_PROBES: &str =
+    r"sed -i -E 's/^ *(period|timeout)Seconds: [0-9]+$/&0/' chart/templates/30-node.yaml";
+
 /// A lab cluster on which Holdfast is not installed at first.
 pub struct Lab(pub Fixture);
 

@@ -13,6 +13,8 @@ const STORED: &[&str] = &[
     "Filesystem",
     "GetClusterResponse",
     "GetNodeResponse",
+    "Latency",
+    "Link",
     "LostBlocks",
     "Migration",
     "Node",

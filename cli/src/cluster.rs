@@ -47,6 +47,8 @@ pub enum ClusterCommand {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum NodeCommand {
+    /// List the nodes with their states, Raft roles, addresses and releases.
+    List,
     /// Add a running replicator to the cluster.
     ///
     /// It joins Raft as a learner, and becomes a voter once it has caught up (up to five voters).
@@ -66,7 +68,8 @@ pub enum NodeCommand {
     /// except on other nodes that are down. Wait for this after each node of a rolling upgrade, so
     /// that the upgrade never takes away a volume's last in-sync replica.
     Ready,
-    /// Show a node's version, readiness and block device front-end.
+    /// Show a node's version, readiness and block device front-end. `list` replaces it.
+    #[command(hide = true)]
     Show,
     /// Put a blank disk into service in the place of a node's dead one.
     ///
@@ -207,7 +210,7 @@ fn resyncing(cluster: &GetClusterResponse, node: u64) -> Vec<&str> {
         let attached = volume.state() == VolumeState::Attached;
         attached && volume.replicas.iter().any(waiting)
     });
-    resyncing.map(|volume| volume.name.as_str()).collect()
+    resyncing.map(health::label).collect()
 }
 
 async fn ready(target: &Target, output: Output) -> Result<()> {
@@ -222,6 +225,35 @@ async fn ready(target: &Target, output: Output) -> Result<()> {
         resyncing.join(", ")
     );
     output.line(&format!("node {} is ready", node.name))
+}
+
+async fn list_nodes(target: &Target, output: Output) -> Result<()> {
+    let seen = target.observer().observe_summary().await;
+    if let Some(error) = &seen.leader_error {
+        ensure!(seen.is_reachable(), "{error}");
+        eprintln!("warning: no leader responds, so the states may be out of date");
+    }
+    let mut all = status_json(&seen.cluster)["nodes"].take();
+    let headings =
+        ["NAME", "ID", "STATE", "RAFT", "ADDRESS", "ZONE", "RELEASE", "FRONT-END", "REPLICAS"];
+    let mut table = Table::new(&headings);
+    for (index, node) in seen.cluster.nodes.iter().enumerate() {
+        let frontend = seen.report(node.node).map(|report| report.frontend.as_str());
+        all[index]["frontend"] = frontend.into();
+        let mark = if node.node == seen.cluster.leader { " leader" } else { "" };
+        table.row([
+            node.name.clone(),
+            node.node.to_string(),
+            node.state().to_string(),
+            format!("{}{mark}", node.raft_role()),
+            node.control_address.clone(),
+            node.zone.clone(),
+            node.release.clone(),
+            frontend.unwrap_or("?").to_owned(),
+            node.replica_count.to_string(),
+        ]);
+    }
+    output.show(&all, || table)
 }
 
 async fn show_node(client: &Client, output: Output) -> Result<()> {
@@ -252,6 +284,7 @@ async fn show_node(client: &Client, output: Output) -> Result<()> {
 pub async fn node(target: &Target, command: NodeCommand, output: Output) -> Result<()> {
     let client = target.client();
     let (node, what) = match command {
+        NodeCommand::List => return list_nodes(target, output).await,
         NodeCommand::Ready => return ready(target, output).await,
         NodeCommand::ReplaceDisk(arguments) => {
             return crate::replace_disk::run(target, arguments, output).await;

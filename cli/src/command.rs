@@ -8,7 +8,7 @@ use crate::{
     snapshot, space, status, support, transfer, uninstall, volume, why,
 };
 use anyhow::{Result, ensure};
-use clap::{CommandFactory as _, Parser, Subcommand};
+use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -156,12 +156,32 @@ enum VolumeCommands {
     Transfer(transfer::TransferCommand),
 }
 
+/// All commands accept the connection options, but only `holdfast --help` describes them.
+fn definition() -> clap::Command {
+    let options = TargetOptions::augment_args(clap::Command::new("options"));
+    let hidden = Vec::from_iter(options.get_arguments().map(|option| option.clone().hide(true)));
+    Arguments::command().mut_subcommands(|command| refer_to_options(command.args(&hidden)))
+}
+
+fn refer_to_options(command: clap::Command) -> clap::Command {
+    let reference = "`holdfast --help` lists the options that select the cluster and the node.";
+    let text = match command.get_after_help() {
+        Some(own) => format!("{own}\n\n{reference}"),
+        None => reference.to_owned(),
+    };
+    command.after_help(text).mut_subcommands(refer_to_options)
+}
+
+fn parse() -> Arguments {
+    Arguments::from_arg_matches(&definition().get_matches()).unwrap_or_else(|error| error.exit())
+}
+
 /// Parses the command line and runs the command.
 ///
 /// # Errors
 /// If no cluster is configured, or the command fails.
 pub async fn run() -> Result<ExitCode> {
-    let Arguments { target: options, json, tethered, command } = Arguments::parse();
+    let Arguments { target: options, json, tethered, command } = parse();
     let output = Output { json };
     ensure!(
         !tethered,

@@ -2,11 +2,14 @@
 
 use crate::cluster::{describe, status_json};
 use crate::connection::target::TargetOptions;
-use crate::gather::{Depth, Origin, Source};
+use crate::gather::{Examined, Origin, Source};
 use crate::output::{Output, Table, is_broken_pipe, size, timestamp};
 use anyhow::Result;
 use client::api::{EventKind, Node, NodeState, Volume};
-use health::{Health, Observation, Progress, Verdict, assess, in_sync, label, used_percent};
+use health::{
+    Diagnosis, Finding, Health, Observation, Progress, abridged, diagnose, in_sync, label,
+    used_percent,
+};
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, stdout};
 use std::process::ExitCode;
@@ -56,15 +59,18 @@ async fn watch(
     let redraw = if arguments.watch && stdout().is_terminal() { REDRAW } else { "" };
     let mut source = Source::new(options, arguments.origin).await?;
     loop {
-        let seen = source.gather(Depth::Summary).await?.seen;
-        let verdict = assess(&seen);
+        let Examined { seen, kubernetes, left_out } = source.examine().await?;
+        let diagnosis = diagnose(&seen, &kubernetes);
+        for what in left_out {
+            eprintln!("warning: this diagnosis leaves out {what}");
+        }
         if output.json {
-            output.line(&document(&seen, &verdict).to_string())?;
+            output.line(&document(&seen, &diagnosis).to_string())?;
         } else {
-            output.line(&format!("{redraw}{}", screen(&seen, &verdict)))?;
+            output.line(&format!("{redraw}{}", screen(&seen, &diagnosis)))?;
         }
         if !arguments.watch {
-            return Ok(exit_code(verdict.health));
+            return Ok(exit_code(diagnosis.health));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -78,10 +84,10 @@ fn exit_code(health: Health) -> ExitCode {
     })
 }
 
-fn document(seen: &Observation, verdict: &Verdict) -> Value {
+fn document(seen: &Observation, diagnosis: &Diagnosis) -> Value {
     let mut all = status_json(&seen.cluster);
-    all["health"] = json!(verdict.health);
-    all["reasons"] = json!(verdict.reasons);
+    all["health"] = json!(diagnosis.health);
+    all["reasons"] = json!(diagnosis.findings);
     all["backups"] = json!(seen.cluster.backups);
     all["failover_time"] = json!(seen.failover_time);
     all["progress"] = json!(seen.progress);
@@ -91,10 +97,10 @@ fn document(seen: &Observation, verdict: &Verdict) -> Value {
 }
 
 /// The status as text.
-pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
+pub fn screen(seen: &Observation, diagnosis: &Diagnosis) -> String {
     let parts = [
-        headline(seen, verdict),
-        nodes(seen, verdict),
+        headline(seen, diagnosis),
+        nodes(seen, diagnosis),
         crate::upgrade::summary(&seen.cluster, seen.leader_error.is_none()),
         health::describe_backups(seen).join("\n"),
         failover_time(seen),
@@ -105,12 +111,15 @@ pub fn screen(seen: &Observation, verdict: &Verdict) -> String {
     parts.collect::<Vec<_>>().join("\n\n")
 }
 
-fn headline(seen: &Observation, verdict: &Verdict) -> String {
-    let mut text = verdict.health.name().to_owned();
+fn headline(seen: &Observation, diagnosis: &Diagnosis) -> String {
+    let mut text = diagnosis.health.name().to_owned();
     let nodes = &seen.cluster.nodes;
     // In the conditions before this one, the state of the other members is not known.
-    let known =
-        verdict.reasons.iter().all(|reason| reason.condition >= health::Condition::NoLeader);
+    let known = seen.is_reachable()
+        && diagnosis
+            .findings
+            .iter()
+            .all(|finding| finding.condition >= health::Condition::NoLeader);
     if !nodes.is_empty() && known {
         let up = nodes.iter().filter(|node| state(seen, node) == "up").count();
         let volumes = match (&seen.leader_error, seen.cluster.volume_count) {
@@ -124,11 +133,30 @@ fn headline(seen: &Observation, verdict: &Verdict) -> String {
             time(seen.unix_ms)
         );
     }
-    for reason in verdict.reasons.iter().take(MAX_ROWS) {
-        let mark = if reason.health == Health::Degraded { " !" } else { "!!" };
-        text += &format!("\n{mark} {}\n   next: {}", reason.text, reason.next);
+    for (index, root) in diagnosis.roots().take(MAX_ROWS) {
+        let mark = if diagnosis.harm(index) == Health::Degraded { " !" } else { "!!" };
+        text += &format!("\n{mark} {}", root.text);
+        text += &details(root, &Vec::from_iter(diagnosis.consequences(index)));
     }
-    text + "\n" + &more(verdict.reasons.len(), "holdfast status --json")
+    text + "\n" + &more(diagnosis.roots().count(), "holdfast status --json")
+}
+
+/// The lines below a root cause.
+fn details(root: &Finding, consequences: &[&Finding]) -> String {
+    let mut text = String::new();
+    for effect in consequences.iter().take(MAX_ROWS) {
+        text += &format!("\n   - {}", effect.text);
+    }
+    for (heading, names) in [("claims:", &root.claims), ("pods:", &root.pods)] {
+        if !names.is_empty() {
+            text += &format!("\n   {heading} {}", abridged(names.iter().map(String::as_str)));
+        }
+    }
+    text += &format!("\n   cause: {}\n   next: {}", root.cause, root.next);
+    for effect in consequences.iter().take(MAX_ROWS).filter(|effect| !effect.next.is_empty()) {
+        text += &format!("\n   if that does not help: {}", effect.next);
+    }
+    text
 }
 
 /// The estimate is left out while it could be mistaken for the time of a failover that is pending.
@@ -157,14 +185,14 @@ fn state<'n>(seen: &Observation, node: &'n Node) -> &'n str {
     }
 }
 
-fn nodes(seen: &Observation, verdict: &Verdict) -> String {
+fn nodes(seen: &Observation, diagnosis: &Diagnosis) -> String {
     let mut nodes: Vec<&Node> = seen.cluster.nodes.iter().collect();
     if nodes.is_empty() {
         return String::new();
     }
     if nodes.len() > MAX_ROWS {
         nodes.sort_by_key(|node| {
-            verdict.reasons.iter().all(|reason| reason.node != Some(node.node))
+            diagnosis.findings.iter().all(|reason| reason.node != Some(node.node))
         });
     }
     let mut table =
@@ -172,9 +200,13 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
     for node in nodes.iter().take(MAX_ROWS) {
         let of_pool = |cell: String| if node.pools.is_empty() { "-".to_owned() } else { cell };
         let leader_mark = if node.node == seen.cluster.leader { ", leader" } else { "" };
+        let is_drained = diagnosis.findings.iter().any(|finding| {
+            finding.condition == health::Condition::NodeDrained && finding.node == Some(node.node)
+        });
+        let drained_mark = if is_drained { ", drained" } else { "" };
         table.row([
             node.name.clone(),
-            format!("{}{leader_mark}", state(seen, node)),
+            format!("{}{leader_mark}{drained_mark}", state(seen, node)),
             of_pool(size(node.pool_bytes)),
             of_pool(
                 seen.report(node.node)
@@ -185,7 +217,7 @@ fn nodes(seen: &Observation, verdict: &Verdict) -> String {
             of_pool(node.classes()),
         ]);
     }
-    table.render() + &more(nodes.len(), "holdfast cluster status")
+    table.render() + &more(nodes.len(), "holdfast node list")
 }
 
 /// Lists volumes with a task in progress, then degraded volumes with the fewest in-sync replicas
@@ -209,7 +241,7 @@ fn volumes(seen: &Observation) -> String {
         let replicas = volume
             .replicas
             .iter()
-            .map(|replica| format!("{} {}", replica.node_name, replica.status()));
+            .map(|replica| format!("{} {}", replica.node_name, replica.status_text()));
         let [done, speed, left] = [
             progress.map(|Progress { task, .. }| {
                 format!("{} {} of {}", task.kind(), size(task.done_bytes), size(task.total_bytes))

@@ -11,7 +11,7 @@ use crate::progress::{Progress, Unit};
 use crate::{status, volume};
 use anyhow::{Context as _, Result, ensure};
 use futures::StreamExt as _;
-use health::assess;
+use health::diagnose;
 use health::kubernetes::Kubernetes;
 use jiff::Timestamp;
 use serde_json::json;
@@ -81,6 +81,8 @@ pub async fn support(
     let mut kubernetes = note(missing, "Kubernetes", kubernetes).unwrap_or_default();
     objects::keep_storage(&mut kubernetes);
     archive.json(KUBERNETES, &kubernetes)?;
+    let diagnosis = diagnose(&gathered.seen, &kubernetes);
+    archive.text("status.txt", &lines([status::screen(&gathered.seen, &diagnosis)]))?;
     if let Source::Kubectl(kubectl, ..) = &source {
         add_pod_logs(&mut archive, kubectl, &kubernetes, missing).await?;
         let version = kubectl.query(&["version"], KUBECTL_TIMEOUT).await;
@@ -146,7 +148,6 @@ fn add_cluster(archive: &mut Archive, gathered: &Gathered) -> Result<()> {
     archive.text("README.txt", README)?;
     archive.json(STATE, seen)?;
     archive.json("snapshots.json", &gathered.snapshots)?;
-    archive.text("status.txt", &lines([status::screen(seen, &assess(seen))]))?;
     archive.text("volumes.txt", &volume::table(&seen.cluster.volumes).render())?;
     archive.text(
         "events.txt",

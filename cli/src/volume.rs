@@ -1,6 +1,6 @@
 //! `holdfast volume`.
 
-use crate::connection::target::Target;
+use crate::connection::target::{Target, find_node};
 use crate::key_files::KeyFiles;
 use crate::output::{Output, Table, ago, parse_nonzero_size, size};
 use crate::scrub::{self, OnLoss};
@@ -108,7 +108,7 @@ pub enum VolumeCommand {
     },
     /// List all volumes.
     List,
-    /// Show a volume and its replicas.
+    /// Show a volume, its replicas and, if it is attached, its device.
     Get {
         /// Volume id, name or claim (NAMESPACE/CLAIM, or just CLAIM if that is unique).
         volume: String,
@@ -124,7 +124,8 @@ pub enum VolumeCommand {
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Show an attached volume's device, scrub results and blocked writes.
+    /// Show an attached volume's device, scrub results and blocked writes. `get` replaces it.
+    #[command(hide = true)]
     Status {
         /// Volume id, name or claim.
         volume: String,
@@ -260,7 +261,9 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             show(&client.modify_volume(request).await?, output)
         }
         VolumeCommand::List => list(&client, output).await,
-        VolumeCommand::Get { volume } => show(&client.find_volume(&volume).await?, output),
+        VolumeCommand::Get { volume } => {
+            get(target, &client.find_volume(&volume).await?, output).await
+        }
         VolumeCommand::Attach { volume, frontend, keys } => {
             let id = client.find_volume(&volume).await?.volume_id;
             let node = target.node(0).await?;
@@ -280,10 +283,7 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
         VolumeCommand::Expand { volume, size } => {
             let found = client.find_volume(&volume).await?;
             let expanded = client.expand_volume(&found.volume_id, size).await?;
-            let node = target.node(expanded.attached_node).await?;
-            if node.get_attachment(&found.volume_id).await.is_ok() {
-                node.resize_device(&found.volume_id).await?;
-            }
+            resize_devices(target, &expanded).await?;
             show(&expanded, output)
         }
         VolumeCommand::Scrub { volume } => {
@@ -298,6 +298,44 @@ pub async fn volume(target: &Target, command: VolumeCommand, output: Output) -> 
             done(output, &id, "deleted")
         }
     }
+}
+
+async fn get(target: &Target, volume: &Volume, output: Output) -> Result<()> {
+    let attachment = attachment_of(target, volume).await.unwrap_or_else(|error| {
+        eprintln!("warning: the device on {} is not shown: {error:#}", volume.attached_node_name);
+        None
+    });
+    let Some(attachment) = attachment else { return show(volume, output) };
+    if output.json {
+        let mut json = volume_json(volume);
+        json["attachment"] = attachment_json(&attachment);
+        return output.line(&json.to_string());
+    }
+    show(volume, output)?;
+    output.line("")?;
+    show_attachment(&attachment, output)
+}
+
+async fn attachment_of(target: &Target, volume: &Volume) -> Result<Option<Attachment>> {
+    if volume.state() != VolumeState::Attached {
+        return Ok(None);
+    }
+    let node = find_node(&target.client(), &volume.attached_node.to_string()).await?;
+    let client = target.reach(&node, target.timeout_or(health::OBSERVE_TIMEOUT)).await?;
+    Ok(Some(client.get_attachment(&volume.volume_id).await?))
+}
+
+/// During a migration, the target has a device too.
+async fn resize_devices(target: &Target, volume: &Volume) -> Result<()> {
+    let future_node = volume.migration.as_ref().map(|migration| migration.target);
+    for node in [Some(volume.attached_node), future_node].into_iter().flatten() {
+        let client = target.node(node).await?;
+        let attachment = client.get_attachment(&volume.volume_id).await;
+        if attachment.is_ok_and(|attachment| !attachment.migrated_away) {
+            client.resize_device(&volume.volume_id).await?;
+        }
+    }
+    Ok(())
 }
 
 fn done(output: Output, id: &str, what: &str) -> Result<()> {
@@ -377,7 +415,7 @@ pub fn table(volumes: &[Volume]) -> Table {
                 let mark = if replica.in_sync { "*" } else { "" };
                 let state = match replica.status() {
                     ReplicaStatus::InSync => "",
-                    status => status.name(),
+                    _ => replica.status_text(),
                 };
                 let leaving = if replica.leaving { " leaving" } else { "" };
                 format!(
@@ -460,8 +498,8 @@ pub fn volume_json(volume: &Volume) -> Value {
     })
 }
 
-fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
-    let json = json!({
+fn attachment_json(attachment: &Attachment) -> Value {
+    json!({
         "volume_id": attachment.volume_id,
         "epoch": attachment.epoch,
         "device": attachment.device,
@@ -480,8 +518,11 @@ fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
         "paused": attachment.paused,
         "full_nodes": attachment.full_nodes,
         "available_bytes": attachment.available_bytes,
-    });
-    output.show(&json, || {
+    })
+}
+
+fn show_attachment(attachment: &Attachment, output: Output) -> Result<()> {
+    output.show(&attachment_json(attachment), || {
         let mut table = Table::new(&[
             "DEVICE",
             "FRONT-END",

@@ -6,7 +6,7 @@ use crate::lost_files;
 use crate::output::Output;
 use anyhow::Result;
 use client::api::Volume;
-use health::why::{Answer, Finding};
+use health::why::{Answer, Explanation};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct WhyArguments {
@@ -47,7 +47,7 @@ pub async fn why(options: &TargetOptions, arguments: WhyArguments, output: Outpu
     }
     output.line(&match answer {
         Answer { subject, finding: None } => format!("{subject}: no problems found"),
-        Answer { subject, finding: Some(Finding { facts, cause, next, .. }) } => {
+        Answer { subject, finding: Some(Explanation { facts, cause, next, .. }) } => {
             let lost: String = files.iter().map(|line| format!("\nlost:  {line}")).collect();
             format!("{subject}: {facts}\ncause: {cause}{lost}\nnext:  {next}")
         }

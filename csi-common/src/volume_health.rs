@@ -14,7 +14,7 @@ pub fn replica_summary(volume: &api::Volume) -> String {
     for replica in
         volume.replicas.iter().filter(|replica| replica.status() != ReplicaStatus::InSync)
     {
-        text += &format!("; {}: {}", replica.node_name, replica.status());
+        text += &format!("; {}: {}", replica.node_name, replica.status_text());
     }
     text
 }

@@ -2462,6 +2462,7 @@ spec:
     - {apiGroups: [scheduling.k8s.io], apiVersions: [v1], resources: [priorityclasses], resourceNames: [holdfast-controller], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
+    - {apiGroups: [security.openshift.io], apiVersions: [v1], resources: ["*"], resourceNames: [holdfast, holdfast-node], operations: [DELETE]}
     - {apiGroups: [""], apiVersions: [v1], resources: [secrets, nodes], operations: [UPDATE]}
   matchConditions:
   # Helm could not upgrade a release whose record says that it is being uninstalled.

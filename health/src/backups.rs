@@ -1,6 +1,6 @@
 //! Describes the backups of a cluster for `status` and the web UI.
 
-use crate::observation::Observation;
+use crate::observation::{Observation, period};
 
 /// One sentence each about the volumes with a backup, with a misdated or an overdue one, and with none.
 #[must_use]
@@ -13,13 +13,9 @@ pub fn describe_backups(seen: &Observation) -> Vec<String> {
         };
         (count > 0).then(|| format!("{title}: {}{more}", names.join(", ")))
     };
-    let age = match seen.unix_ms.saturating_sub(backups.oldest_unix_ms) / 60_000 {
-        minutes @ ..120 => format!("{minutes} min"),
-        minutes @ ..4320 => format!("{} h", minutes / 60),
-        minutes => format!("{} days", minutes / 1440),
-    };
+    let age = period(seen.unix_ms.saturating_sub(backups.oldest_unix_ms));
     let count = backups.backed_up_count;
-    let all = count + backups.missing_count;
+    let all = count + backups.restored_count + backups.missing_count;
     let mut lines = Vec::new();
     if count > 0 {
         let mut line = format!("backed up: {count} of {all} volumes");
@@ -32,6 +28,8 @@ pub fn describe_backups(seen: &Observation) -> Vec<String> {
     lines.extend(list(misdated, &backups.misdated, backups.misdated_count));
     let overdue = "BACKUP OVERDUE (see `kubectl get backupschedules`)";
     lines.extend(list(overdue, &backups.overdue, backups.overdue_count));
+    let restored = "restored from a backup, and not backed up since";
+    lines.extend(list(restored, &backups.restored, backups.restored_count));
     lines.extend(list("no backup", &backups.missing, backups.missing_count));
     lines
 }

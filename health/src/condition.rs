@@ -106,6 +106,11 @@ conditions! {
         "Raft has no quorum, so volumes cannot be created, attached or failed over.",
         "Bring back the missing voters, or repair the network between them. If they are gone \
          permanently, run `holdfast cluster recover`.";
+    CertificateInvalid, InDanger, "a node's certificate is not valid",
+        "It has expired, usually while the cluster was off, or a clock is wrong. The node can open no \
+         connection, and renews its certificate only when the CA answers.",
+        "Check the clock of NODE, and start the CA: the `holdfast-ca` pods, or `holdfast ca serve` \
+         without Kubernetes. The node then renews its certificate by itself.";
     MetadataDiverged, InDanger, "a node's metadata differ from the leader's",
         "Two nodes have applied the same Raft log with different results, which is a bug.",
         "Save `holdfast support`, stop any upgrade, and follow \"If nodes diverge\" in docs/upgrade.md.";
@@ -140,14 +145,19 @@ conditions! {
          its Holdfast daemons died; or all replicas lost unflushed writes to disk errors.",
         "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
          volume and attach it again.";
+    DeviceLost, InDanger, "a device fails all I/O since its replicator restarted",
+        "The new replicator could not continue the device, for example because a disk had failed with \
+         unflushed writes. All flushed data are intact.",
+        "Delete the pod if the failover controller does not. Without Kubernetes, stop what uses the old \
+         device, and run `holdfast volume attach VOLUME --on NODE`.";
     ReplicasNotResponding, InDanger, "I/O is paused",
         "The replicas are unreachable or their disks have stalled. At its I/O timeout the volume \
          fails and unsynced writes are lost.",
-        "Restore the network, or the nodes or disks that `holdfast volume status VOLUME` names.";
+        "Restore the network, or the nodes or disks that `holdfast volume get VOLUME` names.";
     WritesBlocked, InDanger, "writes are waiting for free space",
         "The pool of one replica is full. At its I/O timeout the volume fails and unsynced writes are \
          lost.",
-        "Free up space now on the node that `holdfast volume status VOLUME` names.";
+        "Free up space now on the node that `holdfast volume get VOLUME` names.";
     FilesystemFull, InDanger, "the filesystem below a pool or a Raft log is full",
         "A sparse pool file cannot grow, so writes to new blocks wait. Or the Raft log has nearly \
          used up its reserve, after which the replicator stops.",
@@ -171,6 +181,21 @@ conditions! {
         "The replicator caught a panic, and keeps serving everything else. A pool is reopened and \
          a connection is made again; a volume fails until it is attached again. The disk is not at fault.",
         "Save `holdfast support`, and report the bug. This is shown for an hour.";
+    NodePodMissing, Degraded, "a node has no `holdfast-node` pod",
+        "The DaemonSet was deleted, or its `nodeSelector` or tolerations no longer fit the node.",
+        "Apply the chart again, and compare its `nodeSelector` and `node.tolerations` with `kubectl \
+         describe node NODE`.";
+    ClockWrong, Degraded, "a node's clock is wrong",
+        "Data are safe, but certificates can become invalid, and events and backups get wrong dates.",
+        "Set the clock of NODE, and turn its time synchronization on.";
+    DataMissing, Degraded, "a node has neither its Raft log nor its pools",
+        "Its replicator runs on an empty data directory. A filesystem is not mounted, the directory \
+         was changed, or the node was reinstalled.",
+        "Check that the data directory and the disks of NODE are mounted and at their old paths, and \
+         restart its replicator. If its data are gone, wait until it has rejoined.";
+    PoolMoved, Degraded, "a disk has another name",
+        "The kernel names disks in the order in which it finds them, so a new one shifts the others.",
+        "Run `holdfast pool add NODE PATH`. Then name the disks of NODE by their paths in /dev/disk/by-id.";
     PoolFailed, Degraded, "a disk is failing or missing",
         "Its pool was closed after an I/O error, or cannot be opened. It is reopened as soon as \
          the disk works. After 5 minutes its replicas are rebuilt in other pools.",
@@ -198,15 +223,26 @@ conditions! {
          no new replicas, and after 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and check the disk and its cable. Before you replace it, \
          run `holdfast pool drain NODE PATH`.";
+    DiskStalled, Degraded, "a disk stalls",
+        "A request took seconds: the disk is retrying a bad sector, is being reset, or is starved by \
+         another user. Its replicas leave the ISR, and are resynced when it answers again.",
+        "Read the kernel log on NODE, and check the disk and its cable. If it stalls again, run \
+         `holdfast pool drain NODE PATH`, and replace it.";
+    DiskSlow, Degraded, "a disk is slow",
+        "It takes far longer for each request than a hard disk would. Every flush waits for the slowest \
+         replica.",
+        "Check the disk of NODE, and what else uses it. If it stays slow, run `holdfast pool drain NODE \
+         PATH`.";
     NodeDuplicated, Degraded, "a copy of a node is running beside it",
         "A machine was cloned, or restored while the original was running. The replicator that \
          started later is refused, but could take the node's place if both restart.",
         "Stop the refused replicator permanently, and erase its data directory and pools. If it is \
          the one with the newer data, stop the other one instead, and then restart it.";
     NodeDown, Degraded, "a node is down",
-        "Its heartbeats have stopped. The machine, its replicator or its network is down or hung.",
-        "Start NODE or its replicator, or put its disk into a new node. If both are gone \
-         permanently, run `holdfast node remove NODE --force`.";
+        "Its heartbeats have stopped. The machine, its replicator or its network is down or hung. After \
+         5 minutes its replicas are rebuilt on other nodes.",
+        "Start NODE or its replicator, repair its network, or put its disk into a new node. If the node \
+         and its disk are gone permanently, run `holdfast node remove NODE --force`.";
     PodsNotMoved, Degraded, "a node is down and its pods were not moved",
         "Another node could serve their volumes. A pod is pinned, has no controller or waits for its \
          failover delay, or the failover controller does not work.",
@@ -232,6 +268,11 @@ conditions! {
          Without guards a drain does not wait, and without movers no backup or restore runs.",
         "Fix what the message names, or apply the chart again. Until the guards are back, drain a node \
          only while nothing else is reported here.";
+    DeploymentDown, Degraded, "no pod of one of Holdfast's Deployments is ready",
+        "Without `holdfast-controller`, no volume is created and no pod fails over. Without \
+         `holdfast-ca`, no certificate is renewed. Without `holdfast-web`, drains do not wait.",
+        "Find out why with `kubectl describe deployment` in Holdfast's namespace. If it was scaled down \
+         or deleted, apply the chart again.";
     NodeNeverJoined, Degraded, "a node has never joined",
         "It is a member, but its replicator has never reached the leader. A new cluster has no \
          shared volumes or backups until all its members have joined.",
@@ -253,6 +294,15 @@ conditions! {
          address is wrong. Rebuilds and new replicas avoid the pair.",
         "Check the `data_address` of NODE, and allow TCP to it from all nodes. Holdfast notices the \
          repair by itself.";
+    LinkSlow, Degraded, "a link is slow",
+        "Within a zone, its round trip takes at least ten times as long as it used to, or as those to the \
+         other nodes. Every flush waits for it.",
+        "Check the route to NODE, and what else uses its link. If the distance is intended, give the \
+         nodes different `zones`.";
+    LinkLossy, Degraded, "a link loses packets",
+        "It is not saturated, so a cable, a switch port or a wireless link is at fault. A flush whose \
+         packet is lost waits for TCP to send it again.",
+        "Check the cables and switch ports of NODE and the other node; `ip -s link` counts errors.";
     DeadMount, Degraded, "a pod gets only I/O errors",
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
         "Delete the pod if the failover controller does not.";
@@ -280,7 +330,7 @@ conditions! {
          `holdfast volume modify VOLUME --repl`. Its `--allow-nodes` changes the topology.";
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
-        "Wait. The replica is rebuilt when its node returns, or after 5 minutes on another node \
+        "Wait for the rebuild. A replica that stays away for 5 minutes is rebuilt on another node \
          with enough free space. Clones wait until one of them, or their source, has been rebuilt.";
     LossSuspected, Degraded, "blocks may be lost, and are being checked",
         "The volume may share blocks that its source or one of its clones has lost, or a rebuild \
@@ -307,27 +357,42 @@ conditions! {
          salvage or a recovery. They may have newer data, and are never deleted automatically.",
         "Run `holdfast orphan list`. Then keep each with `holdfast orphan adopt`, or free its \
          space with `holdfast orphan delete`.";
+    CertificateNotRenewed, Degraded, "a node's certificate is not being renewed",
+        "The CA does not answer, or refuses the node. The node is cut off once its certificate expires.",
+        "Start the CA: the `holdfast-ca` pods, or `holdfast ca serve` without Kubernetes. If it runs, \
+         its log says why it refuses NODE.";
+    CaExpiring, Degraded, "the cluster's CA expires within 90 days",
+        "Unlike the nodes' certificates, it is not renewed automatically.",
+        "Rotate it as docs/security.md describes, which does not pause I/O.";
+    NodeDrained, Degraded, "a node was drained and is still cordoned",
+        "It may be rebooted at any moment, so its replicas and its vote do not count, and the drain of \
+         another node may wait.",
+        "When its maintenance is over, run `kubectl uncordon NODE`.";
+    DeviceNotExpanded, Degraded, "a device is smaller than its volume",
+        "The volume was expanded, and its node has not been told yet.",
+        "Wait if its claim was expanded: kubelet follows within two minutes. Otherwise repeat `holdfast \
+         volume expand`.";
+    TargetFailing, Degraded, "a BackupTarget fails its test",
+        "It cannot be written, read or listed, or its repository cannot be opened.",
+        "Correct the Secret, the address or the server, as the error says. Then run `kubectl annotate \
+         backuptarget TARGET --overwrite holdfast.dev/run-now=$(date +%s)`.";
     QuorumAtRisk, Degraded, "the quorum is at risk",
         "If one more voter goes down, Raft loses its quorum and failover stops working.",
         "Do not restart or upgrade any node until the missing ones are back.";
     TwoVoters, Degraded, "the cluster has exactly two voters",
         "A quorum of two needs both. The leader demotes one within seconds, which may then fail.",
         "Wait, or add a third node so that any one may fail.";
+    ClaimStuck, Degraded, "a claim is not provisioned, expanded or modified",
+        "One of the causes under \"Claims\" in docs/troubleshooting.md.",
+        "Run `holdfast why` with the claim. Its owner can write the Events that are quoted, so check \
+         them before a drastic step.";
+    PodStuck, Degraded, "a pod cannot mount its volumes",
+        "One of the causes under \"Pods\" in docs/troubleshooting.md.",
+        "Run `holdfast why` with the pod. Its owner can write the Events that are quoted, so check \
+         them before a drastic step.";
 }
 
 impl Condition {
-    /// Whether the condition keeps a node's pool from serving its replicas.
-    pub(crate) const fn is_about_disk(self) -> bool {
-        matches!(
-            self,
-            Self::BackingFull
-                | Self::PoolFailed
-                | Self::DiskBlank
-                | Self::DiskForeign
-                | Self::DiskUnreliable
-        )
-    }
-
     /// Whether it means that no in-sync replica can read some blocks of a volume.
     pub(crate) const fn is_about_loss(self) -> bool {
         matches!(self, Self::BlocksUnreadable | Self::BlocksLost)

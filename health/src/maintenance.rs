@@ -5,8 +5,8 @@
 //! some seconds after the node has stopped. Another node therefore counts only if it has responded
 //! itself, and a replica only if the volume's engine agrees.
 
+use crate::finding::abridged;
 use crate::observation::{Observation, label};
-use crate::verdict::abridged;
 use client::api::{
     Node, NodeState, PoolState, RaftRole, Replica, ReplicaRole, ReplicaStatus, Volume, VolumeState,
 };

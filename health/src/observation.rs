@@ -33,8 +33,6 @@ pub struct Observation {
     /// Volumes that have had a PersistentVolume and have no usable one now. Only a caller with
     /// access to Kubernetes sets this.
     pub unbound: Vec<Volume>,
-    /// Why pods of Holdfast do not start, as `(node, message)`. Also set only with Kubernetes.
-    pub stuck_pods: Vec<(String, String)>,
     /// Why Kubernetes refuses the pods that the controllers create, by their role. Also set only with Kubernetes.
     pub refused_pods: BTreeMap<String, String>,
     /// How long a failover would take. Also set only with Kubernetes.
@@ -128,4 +126,13 @@ pub fn awaiting_failover<'c>(cluster: &'c GetClusterResponse, node: &Node) -> Ve
             && in_sync(volume) > 0
     };
     cluster.volumes.iter().filter(awaits).collect()
+}
+
+/// For example `5 min`, `3 h` or `40 days`.
+pub(crate) fn period(milliseconds: u64) -> String {
+    match milliseconds / 60_000 {
+        minutes @ ..120 => format!("{minutes} min"),
+        minutes @ ..4320 => format!("{} h", minutes / 60),
+        minutes => format!("{} days", minutes / 1440),
+    }
 }

@@ -1,9 +1,11 @@
 //! Queries the leader and all nodes concurrently, so that a hung node delays no other response.
 
 use crate::contents::{Contents, NEARLY_FULL_PERCENT};
+use crate::diagnosis::diagnose;
+use crate::finding::MAX_NAMED;
+use crate::kubernetes::Kubernetes;
 use crate::observation::{Observation, Progress};
 use crate::resolver::NodeResolver;
-use crate::verdict::{MAX_NAMED, assess};
 use client::Client;
 use client::api::{
     ClusterView, Event, GetClusterResponse, GetNodeResponse, Node, NodeState, Pool, RaftRole, Task,
@@ -91,13 +93,13 @@ impl Observer {
     }
 
     /// Like [`Self::observe`], but omits healthy, idle volumes. It is cheaper and gives the same
-    /// verdict.
+    /// diagnosis.
     pub async fn observe_summary(&mut self) -> Observation {
         let mut seen = self.view(ClusterView::NeedsAttention).await;
         // A node may report a problem with a volume that the leader omitted. Fetch those for their
         // names.
-        let troubled =
-            assess(&seen).reasons.into_iter().flat_map(|r| r.volumes.into_iter().take(MAX_NAMED));
+        let findings = diagnose(&seen, &Kubernetes::default()).findings.into_iter();
+        let troubled = findings.flat_map(|finding| finding.volumes.into_iter().take(MAX_NAMED));
         let busy = seen.progress.iter().map(|progress| progress.task.volume_id.clone());
         let unlisted: BTreeSet<String> =
             troubled.chain(busy).filter(|id| seen.volume(id).is_none()).collect();
@@ -174,7 +176,7 @@ impl Observer {
         seen
     }
 
-    /// What takes the space of the pools that are nearly full. The verdict does not depend on it, so
+    /// What takes the space of the pools that are nearly full. The diagnosis does not depend on it, so
     /// failures are ignored.
     async fn pool_contents(&mut self, seen: &Observation) -> Option<BTreeMap<String, Contents>> {
         let is_full = |pool: &Pool| {
@@ -296,7 +298,7 @@ impl Observer {
         if report.node != node.node {
             return Err(format!("its address belongs to node {}", report.name));
         }
-        // The verdict does not depend on events, so failing to get them is ignored.
+        // The diagnosis does not depend on events, so failing to get them is ignored.
         Ok(Answer { report, at, events: events.unwrap_or_default() })
     }
 
@@ -368,7 +370,7 @@ mod tests {
     async fn unreachable_cluster_has_unknown_health() -> Result<(), tokio::task::JoinError> {
         let seen =
             tokio::spawn(async { Observer::new(Client::of(Vec::new())).observe().await }).await?;
-        assert_eq!(assess(&seen).health, Health::Unknown);
+        assert_eq!(diagnose(&seen, &Kubernetes::default()).health, Health::Unknown);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Describes the broken data paths that the nodes report.
 
 use crate::condition::Condition;
+use crate::finding::Finding;
 use crate::observation::Observation;
 use client::api::{Node, NodeState, PathFault, Volume};
 
@@ -23,17 +24,26 @@ pub(crate) fn broken(seen: &Observation) -> impl Iterator<Item = Path<'_>> {
 
 impl Path<'_> {
     /// Whether `volume` needs this path, or would if it were attached beside one of its replicas.
-    pub(crate) fn affects(&self, volume: &Volume) -> bool {
+    fn affects(&self, volume: &Volume) -> bool {
         let has_replica =
             |node: &Node| volume.replicas.iter().any(|replica| replica.node == node.node);
         let sends = match volume.attached_node {
             0 => has_replica(self.from),
             attached => attached == self.from.node,
         };
-        sends && (has_replica(self.to) || !volume.rebuild_blocked.is_empty())
+        let will_send = volume.migration.as_ref().is_some_and(|own| own.target == self.from.node);
+        (sends || will_send) && (has_replica(self.to) || !volume.rebuild_blocked.is_empty())
     }
 
-    pub(crate) fn condition(&self) -> Condition {
+    /// The finding has no `node`, because neither end is known to be at fault.
+    pub(crate) fn finding(&self, seen: &Observation) -> Finding {
+        let affected = seen.cluster.volumes.iter().filter(|volume| self.affects(volume));
+        let volumes = affected.map(|volume| volume.volume_id.clone()).collect();
+        Finding { volumes, ..Finding::new(self.condition(), self.text()) }
+            .naming("NODE", &self.to.name)
+    }
+
+    fn condition(&self) -> Condition {
         if self.fault == PathFault::Mtu {
             Condition::MtuMismatch
         } else {
@@ -41,7 +51,7 @@ impl Path<'_> {
         }
     }
 
-    pub(crate) fn text(&self) -> String {
+    fn text(&self) -> String {
         let what = match self.fault {
             PathFault::Mtu => "drops large frames (MTU mismatch)",
             PathFault::Unreachable => "gets no answer (firewall, one-way loss or wrong address)",

@@ -31,11 +31,12 @@ pub fn is_stuck(seen: &Observation, pod: &Pod) -> bool {
     let state = seen.node(node_name(pod)).map(|node| node.state());
     let has_joined = state.is_some_and(|state| state != NodeState::Unknown);
     let is_up = state == Some(NodeState::Up);
-    // During an update, the node's previous pod keeps it up.
     let fails = waiting_containers(pod)
         .any(|waiting| waiting.reason.as_deref() == Some("CrashLoopBackOff"));
-    let joins =
-        meta::label(pod, COMPONENT_LABEL) == Some("node") && (!has_joined || (is_up && fails));
+    // During an update, the node's previous pod keeps it up.
+    let waits_in_join = !is_up && pod_phase(pod) == "Pending";
+    let joins = meta::label(pod, COMPONENT_LABEL) == Some("node")
+        && (!has_joined || fails || waits_in_join);
     let runs = pod_phase(pod) == "Running" && waiting_containers(pod).next().is_none();
     if pod.metadata.deletion_timestamp.is_some() {
         return false;
@@ -46,11 +47,11 @@ pub fn is_stuck(seen: &Observation, pod: &Pod) -> bool {
     !runs && (joins || !seen.is_reachable())
 }
 
-/// The node and a message for each of the stuck `pods`. Known causes come first, and pods that only
+/// Each of the stuck `pods` with a message. Known causes come first, and pods that only
 /// wait for others last.
 #[must_use]
-pub fn explain(pods: &[Pod], kubernetes: &Kubernetes) -> Vec<(String, String)> {
-    let one = |pod: &Pod| {
+pub fn explain<'p>(pods: &[&'p Pod], kubernetes: &Kubernetes) -> Vec<(&'p Pod, String)> {
+    let one = |pod: &'p Pod| {
         let name = meta::name(pod);
         let node = node_name(pod);
         let own = |path: &str| path.split('/').next() == Some(name);
@@ -62,9 +63,9 @@ pub fn explain(pods: &[Pod], kubernetes: &Kubernetes) -> Vec<(String, String)> {
             .or_else(|| kubernetes.warnings(pod).into_iter().next())
             .unwrap_or_else(|| "its containers are being created".to_owned());
         let place = if node.is_empty() { String::new() } else { format!(" on {node}") };
-        (node.to_owned(), format!("pod {name}{place} has not started: {reason}"))
+        (pod, format!("pod {name}{place} has not started: {reason}"))
     };
-    let mut found: Vec<_> = pods.iter().map(one).collect();
+    let mut found: Vec<_> = pods.iter().copied().map(one).collect();
     found.sort_by_key(|(_, message)| match ErrorCode::find(message) {
         Some(ErrorCode::WaitingForVoters) => 2,
         None => 1,
@@ -97,7 +98,7 @@ pub fn refusal<'e>(events: impl Iterator<Item = &'e Event>, daemon_set: &str) ->
 mod tests {
     use super::*;
     use crate::kubernetes::LogTail;
-    use crate::{Condition, assess};
+    use crate::{Condition, diagnose};
     use serde_json::json;
 
     #[test]
@@ -108,26 +109,24 @@ mod tests {
         let tail =
             LogTail { node: "n1".into(), container: "node/replicator".into(), log: log.into() };
         let kubernetes = Kubernetes { log_tails: vec![tail], ..Kubernetes::default() };
-        let found = explain(&[pod], &kubernetes);
+        let found = explain(&[&pod], &kubernetes);
         assert!(found[0].1.contains("'--fast'"), "{found:?}");
     }
 
     #[test]
     fn status_names_the_node_that_the_others_wait_for() {
+        let labels = json!({"app.kubernetes.io/name": "holdfast", COMPONENT_LABEL: "node"});
         let pods = ["n1", "n2"]
-            .map(|name| json!({"metadata": {"name": name}, "spec": {"nodeName": name}}))
-            .map(|pod| serde_json::from_value(pod).expect("a pod"));
+            .map(|name| json!({"metadata": {"name": name, "labels": labels}, "spec": {"nodeName": name}}))
+            .map(|pod| serde_json::from_value::<Pod>(pod).expect("a pod").into());
         let logs = [("n1", ErrorCode::WaitingForVoters), ("n2", ErrorCode::RequirementMissing)];
         let log_tails = logs.map(|(node, code)| LogTail {
             node: node.into(),
             container: format!("{node}/join"),
             log: code.tag("details"),
         });
-        assert!(is_stuck(&Observation::default(), &pods[0]));
-        let kubernetes = Kubernetes { log_tails: log_tails.into(), ..Kubernetes::default() };
-        let seen =
-            Observation { stuck_pods: explain(&pods, &kubernetes), ..Observation::default() };
-        let reasons = assess(&seen).reasons;
+        let kubernetes = Kubernetes { objects: pods.into(), log_tails: log_tails.into() };
+        let reasons = diagnose(&Observation::default(), &kubernetes).findings;
         assert!(reasons.iter().all(|reason| reason.condition == Condition::NotStarted));
         assert!(reasons[0].text.contains("on n2") && reasons[0].next.contains("exclude n2"));
     }

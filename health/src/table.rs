@@ -19,6 +19,11 @@ pub fn recognise(message: &str) -> Option<Cause> {
     SECTIONS.iter().flat_map(|(_, rows)| *rows).find(|row| row.explains(message)).copied()
 }
 
+/// Whether following `next` could destroy data, or concerns more than one claim or pod.
+pub fn is_drastic(cause: &str, next: &str) -> bool {
+    next.contains("--force") || NODES.iter().any(|row| row.cause == cause)
+}
+
 const CLAIMS: &[Cause] = &[
     NO_CAPACITY,
     TOO_FEW_NODES,
@@ -248,6 +253,12 @@ const PODS: &[Cause] = &[
         "Wait until the migration has ended and one of its pods is gone.",
     )
     .codes(&[ErrorCode::VolumeMigrating]),
+    Cause::new(
+        "a live migration is refused",
+        "Its target cannot reach the data port of a replica. The virtual machine stays where it is.",
+        "Repair the data path that `holdfast status` names, or migrate to another node.",
+    )
+    .codes(&[ErrorCode::DataPathBroken]),
     Cause::new(
         "mounting or unmounting hangs",
         "The kernel is waiting for a device that no longer responds.",

@@ -43,6 +43,7 @@ pub fn healthy() -> Observation {
     let replica = |node| Replica {
         node,
         node_name: format!("n{node}"),
+        pool_id: format!("p{node}"),
         in_sync: true,
         state: ReplicaState::Ready.into(),
         status: ReplicaStatus::InSync.into(),

@@ -8,21 +8,25 @@ mod backups;
 mod failover;
 mod losses;
 mod pending;
+mod stuck;
 #[cfg(test)]
 mod tests;
 mod warnings;
 
+pub use stuck::has_waiting_objects;
+pub(crate) use stuck::stuck_objects;
+
 use crate::binding::handle;
 use crate::cause::Cause;
 use crate::condition::{Condition, Health};
+use crate::finding::{Finding, abridged};
 use crate::kubernetes::{
     DRIVER, Kubernetes, claims, class_name, has_own_label, has_terminated, is_fenced, node_name,
     pod_condition, pod_phase, volume_name,
 };
 use crate::observation::{Observation, in_sync, label, size};
-use crate::paths::{self, Path};
 use crate::table::{self, recognise};
-use crate::verdict::{Reason, assess};
+use crate::{cluster, paths, roots};
 use client::api::{NodeState, ReplicaState, TaskKind, Volume, VolumeState};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim as Claim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -53,12 +57,12 @@ pub struct Answer {
     /// The object and its state, such as "claim shop/data is pending".
     pub subject: String,
     /// `None` if the object was checked and has no problem that involves Holdfast.
-    pub finding: Option<Finding>,
+    pub finding: Option<Explanation>,
 }
 
 /// A row of the troubleshooting table, applied to one object.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Finding {
+pub struct Explanation {
     /// What was observed, with names and figures.
     pub facts: String,
     /// Why it happens.
@@ -70,7 +74,7 @@ pub struct Finding {
     pub damaged_volume: Option<String>,
 }
 
-impl Finding {
+impl Explanation {
     fn new(line: Cause, facts: impl Into<String>) -> Self {
         Self {
             facts: facts.into(),
@@ -80,8 +84,9 @@ impl Finding {
         }
     }
 
-    fn of_reason(reason: &Reason) -> Self {
-        Self { next: reason.next.clone(), ..Self::new(reason.condition.cause(), &reason.text) }
+    fn of_finding(finding: &Finding) -> Self {
+        let Finding { text, cause, next, .. } = finding;
+        Self { facts: text.clone(), cause, next: next.clone(), damaged_volume: None }
     }
 
     /// Explains the first message that the table recognises, or else reports the first message.
@@ -112,7 +117,7 @@ impl Finding {
 /// # Errors
 /// If no object has this name, or several do.
 pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<Answer, Error> {
-    let case = Case { seen, kubernetes, reasons: assess(seen).reasons };
+    let case = Case { seen, kubernetes, findings: &cluster::findings(seen, kubernetes) };
     let mut found = case.answers(name);
     if found.len() > 1 {
         return Err(Error::Ambiguous(found.into_iter().map(|(name, _)| name).collect()));
@@ -123,7 +128,7 @@ pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<An
     let message =
         ErrorCode::from_name(name).map_or_else(|| name.to_owned(), |code| code.to_string());
     let (subject, finding) = match (recognise(&message), case.unverified()) {
-        (Some(row), _) => ("known problem".to_owned(), Finding::new(row, row.symptom)),
+        (Some(row), _) => ("known problem".to_owned(), Explanation::new(row, row.symptom)),
         (None, Some(finding)) => (format!("{name} cannot be looked up"), finding),
         (None, None) => return Err(Error::Unknown(name.to_owned())),
     };
@@ -133,7 +138,7 @@ pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<An
 struct Case<'a> {
     seen: &'a Observation,
     kubernetes: &'a Kubernetes,
-    reasons: Vec<Reason>,
+    findings: &'a [Finding],
 }
 
 impl Case<'_> {
@@ -197,15 +202,25 @@ impl Case<'_> {
         found
     }
 
-    fn unverified(&self) -> Option<Finding> {
-        self.reasons.iter().find(|r| r.condition <= Condition::NoLeader).map(Finding::of_reason)
+    fn root_of<'f>(&'f self, finding: &'f Finding) -> &'f Finding {
+        finding.caused_by.map_or(finding, |root| &self.findings[root])
     }
 
-    fn of_member(&self, node: u64) -> Option<&Reason> {
-        self.reasons.iter().find(|reason| reason.node == Some(node))
+    /// Why the state of the volumes is not known, if it is not.
+    fn unverified(&self) -> Option<Explanation> {
+        let is_unknown = self.seen.leader_error.is_some();
+        let mut findings = self.findings.iter();
+        let found = findings.find(|finding| is_unknown || finding.condition <= Condition::NoLeader);
+        found.map(|finding| Explanation::of_finding(self.root_of(finding)))
     }
 
-    fn node(&self, name: &str) -> Option<Finding> {
+    /// The root cause of the worst problem of `node`.
+    fn of_member(&self, node: u64) -> Option<&Finding> {
+        let first = self.findings.iter().find(|finding| finding.node == Some(node));
+        first.map(|finding| self.root_of(finding))
+    }
+
+    fn node(&self, name: &str) -> Option<Explanation> {
         let member = self.seen.node(name).map(|node| node.node);
         let mut lines = Vec::new();
         for tail in self.kubernetes.log_tails.iter().filter(|tail| tail.node == name) {
@@ -217,33 +232,37 @@ impl Case<'_> {
         let coded = lines.iter().find(|line| ErrorCode::find(line).is_some());
         let fenced = self.kubernetes.find::<Node>(name).is_some_and(is_fenced);
         let finding = coded
-            .and_then(|line| Some(Finding::new(recognise(line)?, line)))
+            .and_then(|line| Some(Explanation::new(recognise(line)?, line)))
             .or_else(|| {
-                let path = self.broken_path(|path| path.from.name == name || path.to.name == name);
-                let reasons = self.of_member(member?).into_iter().chain(&path);
-                reasons.min_by_key(|reason| reason.condition).map(Finding::of_reason)
+                let path = paths::broken(self.seen)
+                    .find(|path| path.from.name == name || path.to.name == name)
+                    .map(|path| path.finding(self.seen));
+                let findings = self.of_member(member?).into_iter().chain(&path);
+                findings.min_by_key(|finding| finding.condition).map(Explanation::of_finding)
             })
-            .or_else(|| Some(Finding::new(table::UNKNOWN, lines.first()?)))
+            .or_else(|| Some(Explanation::new(table::UNKNOWN, lines.first()?)))
             .or_else(|| self.unverified())
             .or_else(|| {
                 member.is_none().then(|| {
-                    Finding::new(table::NO_DRIVER, "it has not joined the Holdfast cluster")
+                    Explanation::new(table::NO_DRIVER, "it has not joined the Holdfast cluster")
                 })
             })
             .or_else(|| self.dead_mounts(member?))
             .or_else(|| {
                 let job =
                     self.seen.cluster.stalled_jobs.iter().find(|job| Some(job.node) == member)?;
-                Some(Finding::of_reason(&Reason::of_stalled_job(job)))
+                Some(Explanation::of_finding(&Finding::of_stalled_job(job)))
             })
             .or_else(|| {
-                fenced.then(|| Finding::new(table::TAINTED, "it has the taint holdfast.dev/fenced"))
+                fenced.then(|| {
+                    Explanation::new(table::TAINTED, "it has the taint holdfast.dev/fenced")
+                })
             })
             .or_else(|| self.notices(|node, volume| Some(node) == member && volume.is_empty()));
         Some(finding?.naming("NODE", name))
     }
 
-    fn volume(&self, volume: &Volume) -> Option<Finding> {
+    fn volume(&self, volume: &Volume) -> Option<Explanation> {
         let finding = self
             .blocker(volume)
             .or_else(|| self.change(self.claim_of(volume)?))
@@ -255,50 +274,50 @@ impl Case<'_> {
         Some(finding?.naming("VOLUME", label(volume)))
     }
 
-    fn broken_path(&self, which: impl Fn(&Path<'_>) -> bool) -> Option<Reason> {
-        paths::broken(self.seen).find(which).map(|path| Reason::of_path(&path))
+    fn findings_about<'f>(&'f self, volume: &'f Volume) -> impl Iterator<Item = &'f Finding> {
+        self.findings.iter().filter(|finding| finding.volumes.contains(&volume.volume_id))
     }
 
-    /// A broken path or a lack of space that keeps data from reaching a replica.
-    fn obstacle(&self, volume: &Volume) -> Option<Finding> {
-        let path = self.broken_path(|path| path.affects(volume));
-        let reason = path.or_else(|| Reason::of_blocked_rebuild(volume));
-        reason.as_ref().map(Finding::of_reason).or_else(|| self.stalled_job(volume))
+    /// A disk, a path or a lack of space that slows data down or keeps it from reaching a replica.
+    fn obstacle(&self, volume: &Volume) -> Option<Explanation> {
+        let obstacle = self.findings_about(volume).find(|finding| {
+            roots::is_about_infrastructure(finding.condition)
+                || finding.condition == Condition::RebuildBlocked
+        });
+        obstacle.map(Explanation::of_finding).or_else(|| self.stalled_job(volume))
     }
 
-    fn stalled_job(&self, volume: &Volume) -> Option<Finding> {
+    fn stalled_job(&self, volume: &Volume) -> Option<Explanation> {
         let job = self.seen.stalled_jobs_of(volume).next()?;
         // The schedule knows why a backup is overdue.
         let cause = self.failing_schedule(&volume.claim).filter(|_| job.kind == "backup");
-        cause.or_else(|| Some(Finding::of_reason(&Reason::of_stalled_job(job))))
+        cause.or_else(|| Some(Explanation::of_finding(&Finding::of_stalled_job(job))))
+    }
+
+    /// The worst finding about the state of `volume` itself.
+    fn worst<'f>(&'f self, volume: &'f Volume) -> Option<&'f Finding> {
+        let own = self.findings_about(volume).filter(|finding| {
+            finding.condition != Condition::JobStalled
+                && !roots::is_about_infrastructure(finding.condition)
+        });
+        own.min_by_key(|finding| finding.condition)
     }
 
     fn condition(&self, volume: &Volume) -> Option<Condition> {
-        let mut reasons = self.reasons.iter().filter(|r| r.condition != Condition::JobStalled);
-        reasons.find(|r| r.volumes.contains(&volume.volume_id)).map(|r| r.condition)
+        self.worst(volume).map(|finding| finding.condition)
     }
 
     /// A problem that makes the volume unusable.
-    fn blocker(&self, volume: &Volume) -> Option<Finding> {
-        // A disk that is out of service or out of space is the cause, and has the remedy.
-        if matches!(
-            self.condition(volume),
-            Some(
-                Condition::NoInSyncReplica
-                    | Condition::WritesBlocked
-                    | Condition::ReplicasNotResponding
-            )
-        ) {
-            let members = volume.replicas.iter().filter(|replica| replica.in_sync);
-            let mut reasons = members.filter_map(|replica| self.of_member(replica.node));
-            if let Some(reason) = reasons.find(|reason| reason.condition.is_about_disk()) {
-                return Some(Finding::of_reason(reason));
+    fn blocker(&self, volume: &Volume) -> Option<Explanation> {
+        match self.worst(volume) {
+            Some(worst) if worst.health == Health::InDanger && worst.next.is_empty() => {
+                let effect = self.about(volume, worst.condition.cause()).facts;
+                return Some(Explanation::of_finding(self.root_of(worst)).causing(&effect));
             }
-        }
-        if self.condition(volume) == Some(Condition::ReplicasNotResponding)
-            && let Some(path) = self.broken_path(|path| path.affects(volume))
-        {
-            return Some(Finding::of_reason(&path).causing("I/O is paused"));
+            Some(worst) if worst.condition == Condition::DeviceLost => {
+                return Some(Explanation::of_finding(worst));
+            }
+            _ => {}
         }
         if self.condition(volume) == Some(Condition::ShareNotServed)
             && let Some(finding) = self.notices(|_, id| id == volume.volume_id)
@@ -325,7 +344,7 @@ impl Case<'_> {
     }
 
     /// A problem with a volume that is still usable, usually with one of its nodes.
-    fn degradation(&self, volume: &Volume) -> Option<Finding> {
+    fn degradation(&self, volume: &Volume) -> Option<Explanation> {
         let replicas =
             volume.replicas.iter().filter(|replica| replica.state() != ReplicaState::Deleting);
         let nodes = replicas.map(|replica| replica.node).chain([volume.attached_node]);
@@ -333,37 +352,43 @@ impl Case<'_> {
         let node = nodes
             .chain(down_clients.map(|client| client.node))
             .filter_map(|node| self.of_member(node))
-            .filter(|reason| reason.condition != Condition::Orphans)
-            .min_by_key(|reason| reason.condition);
+            .filter(|finding| {
+                !matches!(finding.condition, Condition::Orphans | Condition::NodeDrained)
+            })
+            .min_by_key(|finding| finding.condition);
         let rebuilt =
             self.seen.progress_of(&volume.volume_id).any(|p| p.task.kind() == TaskKind::Resync);
-        match (node, self.condition(volume)) {
-            (Some(reason), _) if !rebuilt || reason.health == Health::InDanger => {
-                Some(Finding::of_reason(reason))
+        match (node, self.worst(volume)) {
+            (_, Some(worst)) if worst.caused_by.is_some() => {
+                Some(Explanation::of_finding(self.root_of(worst)))
             }
-            (_, Some(condition)) => Some(self.about(volume, condition.cause())),
-            (node, None) => node.map(Finding::of_reason),
+            (Some(finding), _) if !rebuilt || finding.health == Health::InDanger => {
+                Some(Explanation::of_finding(finding))
+            }
+            (_, Some(worst)) => Some(self.about(volume, worst.condition.cause())),
+            (node, None) => node.map(Explanation::of_finding),
         }
     }
 
-    fn about(&self, volume: &Volume, line: Cause) -> Finding {
+    fn about(&self, volume: &Volume, line: Cause) -> Explanation {
         let replicas = volume
             .replicas
             .iter()
-            .map(|replica| format!("{} {}", replica.node_name, replica.status()));
+            .map(|replica| format!("{} {}", replica.node_name, replica.status_text()));
         let tasks = self.seen.progress_of(&volume.volume_id).map(|progress| &progress.task);
         let tasks = tasks
             .map(|t| format!("{} at {} of {}", t.kind(), size(t.done_bytes), size(t.total_bytes)));
         let details = replicas.chain(tasks).collect::<Vec<_>>().join(", ");
-        Finding::new(line, format!("{} ({details})", line.symptom)).naming("VOLUME", label(volume))
+        Explanation::new(line, format!("{} ({details})", line.symptom))
+            .naming("VOLUME", label(volume))
     }
 
     /// Explains a claim whose data are in a volume that Kubernetes cannot use.
-    fn unbound(&self, claim: &str) -> Option<Finding> {
+    fn unbound(&self, claim: &str) -> Option<Explanation> {
         let volume = self.seen.unbound.iter().find(|volume| volume.claim == claim)?;
         let facts =
             format!("volume {} of claim {claim} has no usable PersistentVolume", volume.name);
-        Some(Finding::new(Condition::NoPersistentVolume.cause(), facts))
+        Some(Explanation::new(Condition::NoPersistentVolume.cause(), facts))
     }
 
     fn class_of(&self, claim: &Claim) -> Option<&StorageClass> {
@@ -411,14 +436,21 @@ impl Case<'_> {
             _ if phase == "pending" => {
                 volume.and_then(|v| self.blocker(v)).or_else(|| Some(self.pending(claim)))
             }
-            None => Some(Finding::new(table::NOT_FOUND, "its volume does not exist in Holdfast")),
+            None => {
+                Some(Explanation::new(table::NOT_FOUND, "its volume does not exist in Holdfast"))
+            }
             Some(volume) => {
                 self.blocker(volume).or_else(|| self.change(claim)).or_else(|| self.volume(volume))
             }
         });
         let more =
             volume.map(|volume| format!(", its volume {}", summary(volume))).unwrap_or_default();
-        Answer { subject: format!("claim {name} is {phase}{more}"), finding }
+        let pods = Vec::from_iter(self.kubernetes.users(&name).map(full_name));
+        let users = match &pods[..] {
+            [] => String::new(),
+            pods => format!(" (used by pod {})", abridged(pods.iter().map(String::as_str))),
+        };
+        Answer { subject: format!("claim {name} is {phase}{more}{users}"), finding }
     }
 
     fn pod(&self, pod: &Pod) -> Answer {
@@ -433,7 +465,8 @@ impl Case<'_> {
         let mut ours = Vec::new();
         for name in claims(pod) {
             let Some(claim) = self.kubernetes.find::<Claim>(&name) else {
-                let missing = Finding::new(table::NO_CLAIM, format!("claim {name} does not exist"));
+                let missing =
+                    Explanation::new(table::NO_CLAIM, format!("claim {name} does not exist"));
                 return Answer { subject, finding: self.unbound(&name).or(Some(missing)) };
             };
             if !self.is_foreign(claim) {
@@ -442,7 +475,7 @@ impl Case<'_> {
         }
         if has_own_label(pod) {
             let finding = match unschedulable(pod) {
-                Some(message) => Finding::of_messages(&[message]),
+                Some(message) => Explanation::of_messages(&[message]),
                 None => self.node(node),
             };
             return Answer { subject, finding };
@@ -475,16 +508,16 @@ impl Case<'_> {
     }
 
     /// Explains a pod whose node is down, or whose mount is dead.
-    fn stranded(&self, pod: &Pod) -> Option<Finding> {
+    fn stranded(&self, pod: &Pod) -> Option<Explanation> {
         let node = self.seen.node(node_name(pod))?;
         if node.state() == NodeState::Down {
             let mut held = self.kubernetes.warnings(pod);
             held.retain(|warning| table::FAILOVER_HELD.explains(warning));
-            return Finding::of_messages(&held).or_else(|| self.node(&node.name));
+            return Explanation::of_messages(&held).or_else(|| self.node(&node.name));
         }
         let dead = &self.seen.report(node.node)?.dead_mounts;
         let mount = dead.iter().find(|mount| mount.pod_uid == uid(pod))?;
-        Some(Finding::new(
+        Some(Explanation::new(
             Condition::DeadMount.cause(),
             format!("its mount is dead: {}", mount.reason),
         ))
@@ -492,7 +525,7 @@ impl Case<'_> {
 
     /// Explains a pod whose volumes are not mounted yet. kubelet creates the sandbox only after
     /// mounting them.
-    fn waiting(&self, pod: &Pod, claims: &[&Claim]) -> Option<Finding> {
+    fn waiting(&self, pod: &Pod, claims: &[&Claim]) -> Option<Explanation> {
         let has_sandbox = pod_condition(pod, "PodReadyToStartContainers")
             .is_some_and(|condition| condition.status == "True");
         if pod_phase(pod) != "Pending" || has_sandbox {
@@ -500,11 +533,11 @@ impl Case<'_> {
         }
         if let Some(message) = unschedulable(pod) {
             return match annotation(pod, "holdfast.dev/pinned-node") {
-                Some(node) => Some(Finding::new(
+                Some(node) => Some(Explanation::new(
                     table::FOLLOWS_VOLUME,
                     format!("it must run on {node}: {message}"),
                 )),
-                None => Finding::of_messages(&[message]),
+                None => Explanation::of_messages(&[message]),
             };
         }
         if let Some(found) = waits_for_stork(pod) {
@@ -524,16 +557,16 @@ impl Case<'_> {
         claims
             .iter()
             .find_map(|claim| self.attached_elsewhere(claim, node))
-            .or_else(|| Finding::of_messages(&current))
+            .or_else(|| Explanation::of_messages(&current))
             .or_else(|| self.node(node))
             .or_else(|| {
-                over.first().map(|_| Finding::new(table::RESOLVED, table::RESOLVED.symptom))
+                over.first().map(|_| Explanation::new(table::RESOLVED, table::RESOLVED.symptom))
             })
     }
 
     /// Explains a healthy volume that a pod cannot mount. One that is not shared has no problem while
     /// some pod runs with it.
-    fn waiting_user(&self, volume: &Volume) -> Option<Finding> {
+    fn waiting_user(&self, volume: &Volume) -> Option<Explanation> {
         let claim = self.claim_of(volume)?;
         let users =
             || self.kubernetes.users(&volume.claim).filter(|pod| !node_name(pod).is_empty());
@@ -547,7 +580,7 @@ impl Case<'_> {
         })
     }
 
-    fn attached_elsewhere(&self, claim: &Claim, here: &str) -> Option<Finding> {
+    fn attached_elsewhere(&self, claim: &Claim, here: &str) -> Option<Explanation> {
         let volume = self.volume_of(claim).filter(|volume| volume.share.is_none())?;
         let attached =
             self.seen.node(&volume.attached_node_name).filter(|node| node.name != here)?;
@@ -565,7 +598,10 @@ impl Case<'_> {
         } else {
             table::ATTACHED_ELSEWHERE
         };
-        Some(Finding::new(line, format!("claim {name} is attached to {}{users}", attached.name)))
+        Some(Explanation::new(
+            line,
+            format!("claim {name} is attached to {}{users}", attached.name),
+        ))
     }
 }
 
@@ -592,9 +628,9 @@ fn summary(volume: &Volume) -> String {
 }
 
 /// Explains a pod that names Portworx's scheduler, if no scheduler has looked at it.
-fn waits_for_stork(pod: &Pod) -> Option<Finding> {
+fn waits_for_stork(pod: &Pod) -> Option<Explanation> {
     let spec = pod.spec.as_ref()?;
     let untouched = spec.node_name.is_none() && unschedulable(pod).is_none();
     (untouched && spec.scheduler_name.as_deref() == Some("stork"))
-        .then(|| Finding::new(table::NO_STORK, "the pod waits for the scheduler stork"))
+        .then(|| Explanation::new(table::NO_STORK, "the pod waits for the scheduler stork"))
 }

@@ -54,6 +54,14 @@ pub mod control {
         }
     }
 
+    impl Replica {
+        /// Its status for users, who would take "down" for the state of its node.
+        #[must_use]
+        pub fn status_text(&self) -> &'static str {
+            if self.disk_is_out { "without a disk" } else { self.status().name() }
+        }
+    }
+
     impl Share {
         /// Whether the server may accept requests of this session from this node.
         #[must_use]

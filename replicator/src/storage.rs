@@ -103,6 +103,10 @@ impl Storage for HostStorage {
         hostio::pool::stable_name(path)
     }
 
+    fn similarly_named(&self, path: &Path) -> Vec<PathBuf> {
+        hostio::pool::similarly_named(path)
+    }
+
     fn saved_boot(&self, pool: PoolId) -> Option<BootId> {
         self.boot_file(pool).load()
     }

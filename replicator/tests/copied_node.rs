@@ -3,7 +3,7 @@
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::Client;
 use client::api::{CreateVolumeRequest, NodeState};
-use health::{Condition, Health, Observer, assess};
+use health::{Condition, Health, Observer, diagnose};
 use kit::daemon::Daemon;
 
 const SIZE: u64 = 16 << 20;
@@ -50,7 +50,7 @@ async fn is_refused(client: &Client, second: &mut Daemon, running_at: &str) {
     second.start().unwrap();
     let mut observer = Observer::new(client.clone());
     let reason = until("the duplicate is reported", async || {
-        let reasons = assess(&observer.observe().await).reasons;
+        let reasons = diagnose(&observer.observe().await, &Default::default()).findings;
         reasons.into_iter().find(|reason| reason.condition == Condition::NodeDuplicated)
     })
     .await;
@@ -80,7 +80,8 @@ async fn running_node_keeps_its_identity_and_may_still_move() {
     assert_eq!(disk.read(0, 4096).await.unwrap(), [NEW; 4096]);
     let mut observer = Observer::new(one);
     until("the cluster is healthy", async || {
-        (assess(&observer.observe().await).health == Health::Healthy).then_some(())
+        (diagnose(&observer.observe().await, &Default::default()).health == Health::Healthy)
+            .then_some(())
     })
     .await;
 }

@@ -3,7 +3,7 @@
 use crate::common::{Cluster, until, volume_of};
 use client::api::job_report::Subject;
 use client::api::{CreateVolumeRequest, JobReport, PoolMode, ReportJobsRequest};
-use health::{Condition, Health, Observer, assess};
+use health::{Condition, Health, Observer, diagnose};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn stalled_drain_schedule_and_merge_are_reported_until_they_end() {
@@ -30,7 +30,7 @@ async fn stalled_drain_schedule_and_merge_are_reported_until_they_end() {
         ("the merge of the pool of", "cannot read the disk"),
     ] {
         let reason = until(job, async || {
-            let reasons = assess(&observer.observe_summary().await).reasons;
+            let reasons = diagnose(&observer.observe_summary().await, &Default::default()).findings;
             reasons.into_iter().find(|reason| reason.text.contains(job))
         })
         .await;
@@ -41,7 +41,8 @@ async fn stalled_drain_schedule_and_merge_are_reported_until_they_end() {
     one.report_jobs(&ReportJobsRequest::default()).await.unwrap();
     one.set_pool_mode(&pool, PoolMode::Active).await.unwrap();
     until("the cluster is healthy", async || {
-        (assess(&observer.observe().await).health == Health::Healthy).then_some(())
+        (diagnose(&observer.observe().await, &Default::default()).health == Health::Healthy)
+            .then_some(())
     })
     .await;
 }

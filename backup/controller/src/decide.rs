@@ -62,7 +62,7 @@ pub enum Outcome {
 pub struct Facts {
     /// By the names of the running steps.
     pub outcomes: BTreeMap<String, Outcome>,
-    /// The groups of the selected claims, if a run [`is_due`].
+    /// The groups of the selected claims, if a run [`is_due`], or the last one found none and now there are some.
     pub groups: Option<Vec<Group>>,
     /// Why the target has failed its last test.
     pub target_error: Option<String>,

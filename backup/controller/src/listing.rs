@@ -111,7 +111,13 @@ async fn list(
     let task = Task::new("list", key, target).briefly();
     let state = movers.state(&task).await?;
     match state {
-        State::Absent => movers.start(&task, vec!["list".into()]).await?,
+        State::Absent => {
+            let mut arguments = vec!["list".to_owned()];
+            if !crate::lookup::has_had_repository(target) {
+                arguments.push("--may-be-new".into());
+            }
+            movers.start(&task, arguments).await?;
+        }
         State::Running => {}
         State::Succeeded => {
             let backups: Vec<Backup> = movers.output(&task).await?;

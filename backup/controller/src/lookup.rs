@@ -125,7 +125,7 @@ fn is_surely_reached(target: &BackupTarget) -> bool {
 }
 
 /// An earlier spec counts too, because the change may have been a mistake.
-fn has_had_repository(target: &BackupTarget) -> bool {
+pub fn has_had_repository(target: &BackupTarget) -> bool {
     target.status.as_ref().is_some_and(|status| status.initialized_generation > 0)
 }
 

@@ -67,6 +67,10 @@ async fn next_status(
     }
     if decide::is_due(&spec, status, now) {
         facts.groups = Some(claims::groups(api, schedule).await?);
+    } else if status.groups == Some(0) {
+        // A schedule that is applied together with its application must not wait for its next time.
+        facts.groups =
+            Some(claims::groups(api, schedule).await?).filter(|groups| !groups.is_empty());
     }
     for step in status.steps.iter().filter(|step| step.running) {
         let worker = Worker { api, schedule, revision: &spec.revision, step, now };

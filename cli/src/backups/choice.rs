@@ -3,7 +3,7 @@
 use super::repository::{invalid, is_called, not_found};
 use anyhow::Result;
 use backup::{Backup, Choice, Selection, choose};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct ChoiceOptions {
@@ -14,6 +14,19 @@ pub struct ChoiceOptions {
     /// else its predecessor's].
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
+}
+
+/// A [`Choice`] that owns its backups.
+#[derive(Clone)]
+struct Chosen {
+    backup: Backup,
+    passed_over: Option<Backup>,
+}
+
+impl From<Choice<'_>> for Chosen {
+    fn from(choice: Choice<'_>) -> Self {
+        Self { backup: choice.backup.clone(), passed_over: choice.passed_over.cloned() }
+    }
 }
 
 /// The backups in a target, as one cluster sees them.
@@ -35,8 +48,36 @@ impl Chooser<'_> {
 
     /// The backup with the id `text`, or the one to restore for the claim or volume `text`.
     pub fn one(&self, text: &str) -> Result<Backup> {
+        Ok(self.announce(self.choose(text)?))
+    }
+
+    /// Like [`Self::one`] for each of `texts`, which are all that is restored. A group holds a member back
+    /// only if another member is among them.
+    pub fn named(&self, texts: &[String]) -> Result<Vec<Backup>> {
+        let choices = texts.iter().map(|text| self.choose(text)).collect::<Result<Vec<_>>>()?;
+        let names = BTreeSet::from_iter(choices.iter().map(|choice| choice.backup.manifest.name()));
+        let mut chosen = Vec::new();
+        for choice in &choices {
+            let manifest = &choice.backup.manifest;
+            let mut partners = manifest.taken_with.iter().filter(|other| *other != manifest.name());
+            match &choice.passed_over {
+                Some(newest) if !partners.any(|partner| names.contains(partner.as_str())) => {
+                    eprintln!(
+                        "{} returns from its newest backup. To restore {} from one moment, name them all.",
+                        manifest.name(),
+                        manifest.taken_with.join(", ")
+                    );
+                    chosen.push(newest.clone());
+                }
+                _ => chosen.push(self.announce(choice.clone())),
+            }
+        }
+        Ok(chosen)
+    }
+
+    fn choose(&self, text: &str) -> Result<Chosen> {
         if let Some(backup) = self.all.iter().find(|backup| backup.has_id(text)) {
-            return Ok(backup.clone());
+            return Ok(Chosen { backup: backup.clone(), passed_over: None });
         }
         let last = self.all.iter().rfind(|backup| is_called(backup, text));
         let name = last.ok_or_else(|| not_found(text))?.manifest.name();
@@ -44,7 +85,7 @@ impl Chooser<'_> {
         let mut candidates = self.all.to_vec();
         candidates.retain(|backup| backup.manifest.name() != name || is_called(backup, text));
         let choice = choose(&candidates, self.selection()).remove(name);
-        Ok(self.announce(choice.ok_or_else(|| self.excluded(text))??))
+        Ok(choice.ok_or_else(|| self.excluded(text))??.into())
     }
 
     /// The backup of each name whose claim starts with `prefix`, or why there is no choice.
@@ -66,7 +107,7 @@ impl Chooser<'_> {
         }
         for name in last_names.into_values() {
             match choices.remove(name) {
-                Some(Ok(choice)) => chosen.push(Ok(self.announce(choice))),
+                Some(Ok(choice)) => chosen.push(Ok(self.announce(choice.into()))),
                 Some(Err(error)) => chosen.push(Err(error.into())),
                 None => {}
             }
@@ -97,7 +138,7 @@ impl Chooser<'_> {
     }
 
     /// Says on stderr what a user may not expect of a choice.
-    fn announce(&self, Choice { backup, passed_over }: Choice<'_>) -> Backup {
+    fn announce(&self, Chosen { backup, passed_over }: Chosen) -> Backup {
         let manifest = &backup.manifest;
         let name = manifest.name();
         if let Some(newest) = passed_over {
@@ -122,6 +163,6 @@ impl Chooser<'_> {
                 other.cluster_label()
             );
         }
-        backup.clone()
+        backup
     }
 }

@@ -41,12 +41,7 @@ impl DownloadArguments {
         if self.expect_repository {
             return self.repository.open();
         }
-        let target = self.repository.target()?;
-        if let Some(repository) = Repository::open(&target, &self.repository.key()?)? {
-            return Ok(repository);
-        }
-        Repository::check_unused(&target)?;
-        Err(Error::NoBackup(self.claim.clone()).into())
+        Ok(self.repository.open_unless_new()?.ok_or_else(|| Error::NoBackup(self.claim.clone()))?)
     }
 
     fn check_mode(&self, backup: &Backup) -> Result<(), Error> {

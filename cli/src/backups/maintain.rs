@@ -1,4 +1,4 @@
-//! `holdfast backup list`, `verify`, `check`, `delete` and `prune`, which need no cluster.
+//! `holdfast backup list`, `check`, `delete` and `prune`, which need no cluster.
 
 use super::in_cluster;
 use super::repository::{RepositoryOptions, is_called, not_found, show, to_json, warn_about};
@@ -18,6 +18,9 @@ use std::collections::BTreeSet;
 pub struct ListArguments {
     /// List only the backups of this volume or claim (NAMESPACE/NAME).
     name: Option<String>,
+    /// A target without a repository has no backups, rather than being an error.
+    #[arg(long, hide = true)]
+    may_be_new: bool,
     #[command(flatten)]
     repository: RepositoryOptions,
 }
@@ -26,7 +29,13 @@ pub fn list(options: &TargetOptions, arguments: &ListArguments, output: Output) 
     if let Some(target) = arguments.repository.in_cluster(options)? {
         return in_cluster::list(&target, arguments.name.as_deref(), output);
     }
-    let mut backups = arguments.repository.open()?.list()?;
+    let repository = if arguments.may_be_new {
+        arguments.repository.open_unless_new()?
+    } else {
+        Some(arguments.repository.open()?)
+    };
+    let Some(repository) = repository else { return show(&[], output) };
+    let mut backups = repository.list()?;
     if let Some(name) = &arguments.name {
         backups.retain(|backup| is_called(backup, name));
     }
@@ -34,15 +43,9 @@ pub fn list(options: &TargetOptions, arguments: &ListArguments, output: Output) 
     show(&backups, output)
 }
 
-#[derive(Clone, Debug, clap::Args)]
-pub struct VerifyArguments {
-    #[command(flatten)]
-    repository: RepositoryOptions,
-}
-
 /// Damage is a result and not a failure, because running it again would change nothing.
-pub fn verify(arguments: &VerifyArguments, output: Output) -> Result<()> {
-    let repository = arguments.repository.open()?;
+pub fn verify(repository: &RepositoryOptions, output: Output) -> Result<()> {
+    let repository = repository.open()?;
     let progress = Progress::begin("verify", Unit::Bytes, "the next run continues it");
     let verified = repository.verify(&|done, all| progress.bytes(done, all, ""))?;
     drop(progress);
@@ -73,14 +76,29 @@ pub struct CheckArguments {
     #[command(flatten)]
     repository: RepositoryOptions,
     /// Do not download the data. This finds missing objects, but little damage.
-    #[arg(long)]
+    #[arg(long, group = "mode")]
     quick: bool,
     /// Save what is intact in damaged objects, and move them out of the repository.
-    #[arg(long, conflicts_with = "quick")]
+    #[arg(long, group = "mode")]
     repair: bool,
+    /// Only test the target: write, read a range, list, delete, and try the key.
+    #[arg(long, group = "mode")]
+    access: bool,
+    /// Read only the share that is due, and save what is intact in damaged objects.
+    ///
+    /// Schedules and `create` do this in each run, so that everything is read within a month. The next
+    /// backups store again what is damaged. It deletes nothing.
+    #[arg(long, group = "mode")]
+    due: bool,
 }
 
 pub fn check(arguments: &CheckArguments, output: Output) -> Result<()> {
+    if arguments.access {
+        return super::probe::probe(&arguments.repository, output);
+    }
+    if arguments.due {
+        return verify(&arguments.repository, output);
+    }
     let repository = arguments.repository.open()?;
     let progress = Progress::begin("check", Unit::Bytes, "run the command again");
     let check = |depth| repository.check(depth, &|done, all| progress.bytes(done, all, ""));

@@ -33,16 +33,17 @@ pub enum BackupCommand {
     /// Only what is read is fetched. Writes are kept in memory, so that a filesystem can replay its
     /// journal, and never reach the target. Stop it with Ctrl-C.
     Serve(serve::ServeArguments),
-    /// Test a target: write, read a range, list, delete, and try the key. It needs no cluster.
-    Probe(probe::ProbeArguments),
+    /// The former name of `check --access`.
+    #[command(hide = true)]
+    Probe(RepositoryArguments),
     /// List the backups in a target. With its key, this needs no cluster.
     List(maintain::ListArguments),
-    /// Read the share of the target that is due, and save what is intact in damaged objects.
+    /// The former name of `check --due`.
+    #[command(hide = true)]
+    Verify(RepositoryArguments),
+    /// Find damaged and missing objects, or test the access to a target. This needs no cluster.
     ///
-    /// Schedules and `create` do this in each run, so that everything is read within a month. The next
-    /// backups store again what is damaged. It deletes nothing, and needs no cluster.
-    Verify(maintain::VerifyArguments),
-    /// Find damaged and missing objects, and name the backups that need them.
+    /// Without options, all data are read, and the backups that need a damaged object are named.
     Check(maintain::CheckArguments),
     /// Delete backups, and free their space.
     Delete(maintain::DeleteArguments),
@@ -55,6 +56,12 @@ pub enum BackupCommand {
     Download(download::DownloadArguments),
 }
 
+#[derive(Clone, Debug, clap::Args)]
+pub struct RepositoryArguments {
+    #[command(flatten)]
+    repository: repository::RepositoryOptions,
+}
+
 pub async fn run(options: TargetOptions, command: BackupCommand, output: Output) -> Result<()> {
     let run = move || match command {
         BackupCommand::Create(arguments) => create::create(&options, &arguments, output),
@@ -62,9 +69,9 @@ pub async fn run(options: TargetOptions, command: BackupCommand, output: Output)
         BackupCommand::Restore(arguments) => restore::restore(&options, &arguments, output),
         BackupCommand::Download(arguments) => download::download(&options, &arguments, output),
         BackupCommand::Serve(arguments) => serve::serve(&arguments),
-        BackupCommand::Probe(arguments) => probe::probe(&arguments, output),
+        BackupCommand::Probe(arguments) => probe::probe(&arguments.repository, output),
         BackupCommand::List(arguments) => maintain::list(&options, &arguments, output),
-        BackupCommand::Verify(arguments) => maintain::verify(&arguments, output),
+        BackupCommand::Verify(arguments) => maintain::verify(&arguments.repository, output),
         BackupCommand::Check(arguments) => maintain::check(&arguments, output),
         BackupCommand::Delete(arguments) => maintain::delete(&arguments, output),
         BackupCommand::Prune(arguments) => maintain::prune(&arguments, output),

@@ -1,4 +1,4 @@
-//! `holdfast backup probe`, which needs no cluster.
+//! `holdfast backup check --access`, which needs no cluster.
 
 use super::repository::RepositoryOptions;
 use crate::output::Output;
@@ -6,15 +6,9 @@ use anyhow::Result;
 use backup::Probe;
 use serde_json::json;
 
-#[derive(Clone, Debug, clap::Args)]
-pub struct ProbeArguments {
-    #[command(flatten)]
-    repository: RepositoryOptions,
-}
-
-pub fn probe(arguments: &ProbeArguments, output: Output) -> Result<()> {
-    let target = arguments.repository.target()?;
-    let probe = Probe::run(&target, &arguments.repository.key()?)?;
+pub fn probe(repository: &RepositoryOptions, output: Output) -> Result<()> {
+    let target = repository.target()?;
+    let probe = Probe::run(&target, &repository.key()?)?;
     if output.json {
         return output.line(&json!(probe).to_string());
     }

@@ -91,6 +91,16 @@ impl RepositoryOptions {
         self.open_or_create(IfMissing::Fail { advice })
     }
 
+    /// `None` if the target is empty.
+    pub fn open_unless_new(&self) -> Result<Option<Repository>> {
+        let target = self.target()?;
+        let repository = Repository::open(&target, &self.key()?)?;
+        if repository.is_none() {
+            Repository::check_unused(&target)?;
+        }
+        Ok(repository)
+    }
+
     /// The key, without the white space that restic removes from a password file.
     pub fn key(&self) -> Result<String> {
         let missing = || invalid("key", "pass --key-file to reach a target directly".into());

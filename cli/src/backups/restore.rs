@@ -25,8 +25,8 @@ use std::collections::BTreeSet;
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct RestoreArguments {
-    /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for its newest backup that is not newer
-    /// than the rest of its group.
+    /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for its newest backup. Members of a group
+    /// that are restored together return from one moment.
     #[arg(group = "what")]
     backups: Vec<String>,
     /// Restore all claims of this namespace.
@@ -75,11 +75,7 @@ impl RestoreArguments {
             let reason = format!("--name and --claim take one backup, not {}", self.backups.len());
             return Err(invalid("backup", reason).into());
         }
-        let mut chosen = Vec::new();
-        for text in &self.backups {
-            chosen.push(Ok(chooser.one(text)?));
-        }
-        Ok(chosen)
+        Ok(chooser.named(&self.backups)?.into_iter().map(Ok).collect())
     }
 
     fn confirmation(&self) -> Confirmation {

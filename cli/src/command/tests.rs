@@ -1,8 +1,8 @@
 //! Every command has help, and every command in the guides is one that the parser accepts.
 
 use super::Arguments;
-use clap::CommandFactory as _;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory as _, FromArgMatches as _};
 use regex::Regex;
 use std::fs;
 use std::path::Path;
@@ -21,6 +21,23 @@ fn check_help(command: &clap::Command) {
 fn every_command_and_option_has_help() {
     Arguments::command().debug_assert();
     check_help(&Arguments::command());
+}
+
+#[test]
+fn connection_options_work_anywhere_and_are_described_once() -> Result<(), clap::Error> {
+    for line in ["holdfast --timeout 7 volume get db", "holdfast volume get db --timeout 7"] {
+        let matches = super::definition().try_get_matches_from(line.split(' '))?;
+        assert_eq!(Arguments::from_arg_matches(&matches)?.target.timeout, Some(7), "{line}");
+    }
+    for (line, is_described) in [
+        ("holdfast --help", true),
+        ("holdfast status --help", false),
+        ("holdfast volume get --help", false),
+    ] {
+        let help = super::definition().try_get_matches_from(line.split(' ')).expect_err("the help");
+        assert_eq!(help.to_string().contains("--kubeconfig"), is_described, "{line}");
+    }
+    Ok(())
 }
 
 /// Values for the placeholders that the parser would refuse as they are.

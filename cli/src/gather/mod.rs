@@ -16,10 +16,10 @@ use anyhow::{Result, anyhow};
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::binding::{is_live, usable};
-use health::kubernetes::{COMPONENT_LABEL, Kubernetes};
-use health::{OBSERVE_TIMEOUT, Observation, Observer, startup};
+use health::kubernetes::Kubernetes;
+use health::why::has_waiting_objects;
+use health::{OBSERVE_TIMEOUT, Observation, Observer, has_stuck_pods};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
-use resources::meta;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -66,6 +66,14 @@ pub struct Gathered {
     pub missing: Vec<String>,
 }
 
+/// The input of [`health::diagnose`].
+pub struct Examined {
+    pub seen: Observation,
+    pub kubernetes: Kubernetes,
+    /// What could not be checked, and why.
+    pub left_out: Vec<String>,
+}
+
 /// Where information about a cluster comes from.
 pub enum Source {
     /// This process queries the replicators. The observer is kept to measure speeds between calls.
@@ -91,7 +99,7 @@ impl Source {
     }
 
     /// Gathers what is available. If the cluster is unreachable, the observation holds the reason.
-    /// All calls on one source must use the same depth.
+    /// The first call on a source decides how many events all calls get.
     ///
     /// # Errors
     /// If the source is an archive that cannot be read.
@@ -105,15 +113,14 @@ impl Source {
             Ok(Gathered { seen, ..Gathered::default() })
         })?;
         if let Self::Kubectl(kubectl, ..) = &*self
-            && matches!(depth, Depth::Summary | Depth::Everything)
+            && depth != Depth::Snapshots
         {
             // Release 0.4.0 does not report its timeout, and neither does a cluster without a leader.
             let detection = match gathered.seen.cluster.failure_timeout_seconds {
                 0 => FailureTimeout::DEFAULT.0,
                 seconds => seconds,
             };
-            let (stuck, refused, failover_time) = tokio::join!(
-                stuck_pods(kubectl, &gathered.seen),
+            let (refused, failover_time) = tokio::join!(
                 refused_pods(kubectl),
                 control_plane::failover_time(kubectl, detection)
             );
@@ -127,12 +134,47 @@ impl Source {
                 Ok(found) => gathered.seen.refused_pods = found,
                 Err(error) => gathered.missing.push(format!("the refusals of pods: {error:#}")),
             }
-            match stuck {
-                Ok(found) => gathered.seen.stuck_pods = found,
-                Err(error) => gathered.missing.push(format!("Holdfast's pods: {error:#}")),
-            }
         }
         Ok(gathered)
+    }
+
+    /// Gathers the input of a diagnosis. Events, logs and healthy volumes are fetched only if an object
+    /// waits for something.
+    ///
+    /// # Errors
+    /// If the source is an archive that cannot be read.
+    pub async fn examine(&mut self) -> Result<Examined> {
+        let mut left_out = Vec::new();
+        let Self::Kubectl(kubectl, ..) = &*self else {
+            let seen = self.gather(Depth::Summary).await?.seen;
+            let kubernetes = self.kubernetes(None, &mut left_out).await?;
+            return Ok(Examined { seen, kubernetes, left_out });
+        };
+        let kubectl = kubectl.clone();
+        let (gathered, listed) = tokio::join!(
+            self.gather(Depth::Summary),
+            objects::without_events(&kubectl, &mut left_out)
+        );
+        let mut seen = gathered?.seen;
+        let mut kubernetes = listed.unwrap_or_else(|error| {
+            left_out.push(format!("Kubernetes objects: {error:#}"));
+            Kubernetes::default()
+        });
+        let has_waiting_objects = has_waiting_objects(&kubernetes);
+        let has_stuck_pods = has_stuck_pods(&seen, &kubernetes);
+        if has_waiting_objects || has_stuck_pods {
+            objects::add_warnings(&kubectl, &mut kubernetes, &mut left_out).await;
+        }
+        if has_stuck_pods {
+            kubernetes.log_tails = objects::log_tails(&kubectl, kubernetes.all()).await;
+        }
+        if has_waiting_objects && seen.leader_error.is_none() {
+            let all = self.try_gather(Depth::Volumes).await.unwrap_or_default().seen;
+            if all.is_reachable() && all.leader_error.is_none() {
+                seen.cluster = all.cluster;
+            }
+        }
+        Ok(Examined { seen, kubernetes, left_out })
     }
 
     async fn try_gather(&mut self, depth: Depth) -> Result<Gathered> {
@@ -171,23 +213,6 @@ impl Source {
         }
         Ok(kubernetes)
     }
-}
-
-/// Finds [`Observation::stuck_pods`]. Logs and Events are fetched only if there are any.
-async fn stuck_pods(kubectl: &Kubectl, seen: &Observation) -> Result<Vec<(String, String)>> {
-    let mut pods = own_pods::list(kubectl).await?;
-    let Some(first) = pods.first() else { return Ok(Vec::new()) };
-    let namespace = meta::namespace(first).to_owned();
-    let created = pods.iter().any(|pod| meta::label(pod, COMPONENT_LABEL) == Some("node"));
-    pods.retain(|pod| startup::is_stuck(seen, pod));
-    if created && pods.is_empty() {
-        return Ok(Vec::new());
-    }
-    let kubernetes = objects::gather(kubectl, Some(&namespace)).await?;
-    if !created && let Some(refusal) = startup::refusal(kubernetes.all(), "holdfast-node") {
-        return Ok(vec![(String::new(), refusal)]);
-    }
-    Ok(startup::explain(&pods, &kubernetes))
 }
 
 /// Reads [`Observation::refused_pods`]. Release 0.4.0 does not record them.

@@ -48,13 +48,51 @@ async fn list(
 pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubernetes> {
     let namespaced = [Pod::resource(), PersistentVolumeClaim::resource(), Event::resource()];
     let objects = list(kubectl, &namespaced, namespace).await?;
-    let mut unready = containers(own_pods::list(kubectl).await?.iter());
+    let log_tails = log_tails(kubectl, own_pods::list(kubectl).await?.iter()).await;
+    Ok(Kubernetes { objects, log_tails })
+}
+
+/// The ends of the logs of those containers of Holdfast's `pods` that are not ready.
+pub async fn log_tails<'p>(kubectl: &Kubectl, pods: impl Iterator<Item = &'p Pod>) -> Vec<LogTail> {
+    let mut unready = containers(pods);
     unready.retain(|container| !container.ready && !container.previous);
     let fetched = logs(kubectl, unready, LOG_TAIL_LINES, LOG_TAIL_TIMEOUT);
     let tails = fetched.filter_map(async |(container, log)| {
         Some(LogTail { log: log.ok()?, container: container.path(), node: container.node })
     });
-    Ok(Kubernetes { objects, log_tails: tails.collect().await })
+    tails.collect().await
+}
+
+/// Like [`gather_permitted`], without Events and logs. Any user of `status` may list Holdfast's own pods.
+pub async fn without_events(kubectl: &Kubectl, missing: &mut Vec<String>) -> Result<Kubernetes> {
+    let namespaced = [Pod::resource(), PersistentVolumeClaim::resource()];
+    let objects = match list(kubectl, &namespaced, None).await {
+        Ok(objects) => objects,
+        Err(error) => {
+            missing.push(if error.is::<Forbidden>() {
+                "pods and claims: you need the role holdfast-administrator".to_owned()
+            } else {
+                format!("pods and claims: {error:#}")
+            });
+            let mut objects = list(kubectl, &[], None).await?;
+            objects.extend(own_pods::list(kubectl).await?.into_iter().map(Object::from));
+            objects
+        }
+    };
+    Ok(Kubernetes { objects, log_tails: Vec::new() })
+}
+
+/// Adds the Warning Events of all namespaces, or says in `missing` why not.
+pub async fn add_warnings(
+    kubectl: &Kubectl,
+    kubernetes: &mut Kubernetes,
+    missing: &mut Vec<String>,
+) {
+    let events = kubectl.several(&[Event::resource()], None).with_fields("type=Warning");
+    match events.query_list().await {
+        Ok(events) => kubernetes.objects.extend(decodable(events)),
+        Err(error) => missing.push(format!("Events: {error:#}")),
+    }
 }
 
 /// Like [`gather`], but leaves out what the user may not list, and says so in `missing`.

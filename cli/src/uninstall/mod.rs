@@ -30,7 +30,7 @@ use k8s_openapi::api::admissionregistration::v1::{
 use k8s_openapi::api::apps::v1::DaemonSet;
 use k8s_openapi::api::core::v1::{
     Container, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Secret,
-    VolumeMount,
+    ServiceAccount, VolumeMount,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use resources::snapshots::{VolumeGroupSnapshotContent, VolumeSnapshotContent};
@@ -398,7 +398,11 @@ impl Cluster<'_> {
             volume_mounts: Some(vec![root, mount("dev", "/dev")]),
             ..installation.container.clone()
         };
+        // On OpenShift, only this account may have privileged pods.
+        let account =
+            self.kubectl.namespaced::<ServiceAccount>(self.namespace).find("holdfast-node")?;
         let pod = PodSpec {
+            service_account_name: account.and_then(|account| account.metadata.name),
             automount_service_account_token: Some(false),
             volumes: Some(vec![host_volume("root", "/"), host_volume("dev", "/dev")]),
             ..installation.pod.clone()

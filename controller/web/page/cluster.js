@@ -45,7 +45,9 @@ const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? h("
 export function verdict(state) {
   const tone = TONES[healthName(state)];
   const reasons = isOld(state) ? [{ health: "unknown", text: state.problem ?? "waiting for a response" }] : state.overview.reasons;
-  const reason = ({ health, text, next }) => h(`li.${TONES[health]}`, capital(text), next && h("small", withCode(capital(next))));
+  const consequence = ({ text, next }) => h("small", withCode(`→ ${capital(text)}. ${next}`));
+  const reason = ({ health, text, next, consequences = [] }) =>
+    h(`li.${TONES[health]}`, capital(text), next && h("small", withCode(capital(next))), consequences.map(consequence));
   return h(`div.verdict.${tone}`,
     h("svg", { viewBox: "0 0 24 24", "aria-hidden": true }, h("path", { d: SIGNS[tone] })),
     h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason)),

@@ -5,7 +5,7 @@ use crate::view::{self, Troubles};
 use axum::body::Bytes;
 use client::Client;
 use client::api::{Node, NodeState, Snapshot, Volume};
-use health::{OBSERVE_TIMEOUT, Observation, assess};
+use health::{OBSERVE_TIMEOUT, Observation, diagnose};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -124,15 +124,15 @@ impl Observer {
         };
         let begun = Instant::now();
         let mut seen = source.observe_summary().await;
-        let mut verdict = assess(&seen);
-        let inventory = self.inventory(&seen, view::troubles(&verdict), &before).await;
+        let mut diagnosis = diagnose(&seen, &Default::default());
+        let inventory = self.inventory(&seen, view::troubles(&diagnosis), &before).await;
         let inventory = inventory.unwrap_or_else(|error| {
             // The leader answered the first call, but not this one.
             seen.leader_error = Some(error.message());
-            verdict = assess(&seen);
+            diagnosis = diagnose(&seen, &Default::default());
             before
         });
-        let overview = view::overview(&seen, &verdict);
+        let overview = view::overview(&seen, &diagnosis);
         let nodes = seen.cluster.nodes;
         let leader = seen.cluster.leader;
         let ended = Instant::now();

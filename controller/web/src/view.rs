@@ -4,7 +4,7 @@ use axum::body::Bytes;
 use client::api::{Node, NodeState, Pool, Replica, Snapshot, Volume};
 use client::backup::{BASE_PREFIX, MANUAL};
 use core::cmp::Reverse;
-use health::{Condition, Health, Observation, Progress, Verdict, in_sync, label};
+use health::{Condition, Diagnosis, Health, Observation, Progress, in_sync, label};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -16,29 +16,42 @@ pub fn to_json(value: &impl Serialize) -> Bytes {
     serde_json::to_vec(value).expect("all keys are strings").into()
 }
 
-pub fn troubles(verdict: &Verdict) -> Troubles {
-    let worst_last = verdict.reasons.iter().rev();
-    worst_last
-        .flat_map(|reason| reason.volumes.iter().map(|id| (id.clone(), reason.condition)))
-        .collect()
+pub fn troubles(diagnosis: &Diagnosis) -> Troubles {
+    let mut troubles = Troubles::new();
+    for finding in &diagnosis.findings {
+        for id in &finding.volumes {
+            let worst = troubles.entry(id.clone()).or_insert(finding.condition);
+            *worst = finding.condition.min(*worst);
+        }
+    }
+    troubles
 }
 
 /// The state that changes from second to second. Its size does not depend on the number of volumes.
-pub fn overview(seen: &Observation, verdict: &Verdict) -> Value {
-    let reasons =
-        verdict.reasons.iter().map(|r| json!({"health": r.health, "text": r.text, "next": r.next}));
+pub fn overview(seen: &Observation, diagnosis: &Diagnosis) -> Value {
+    let reasons = diagnosis.roots().map(|(index, root)| {
+        let effects = diagnosis.consequences(index);
+        let effects = effects.map(|effect| json!({"text": effect.text, "next": effect.next}));
+        json!({
+            "health": diagnosis.harm(index),
+            "text": root.text,
+            "next": root.next,
+            "consequences": Vec::from_iter(effects),
+        })
+    });
     let mut nodes: Vec<&Node> = seen.cluster.nodes.iter().collect();
     nodes.sort_by_key(|node| &node.name);
-    let mut overview = json!({"health": verdict.health, "confirmed": seen.leader_error.is_none()});
+    let mut overview =
+        json!({"health": diagnosis.health, "confirmed": seen.leader_error.is_none()});
     overview["reasons"] = reasons.collect();
-    overview["nodes"] = nodes.into_iter().map(|one| node(one, seen, verdict)).collect();
+    overview["nodes"] = nodes.into_iter().map(|one| node(one, seen, diagnosis)).collect();
     overview["backups"] = health::describe_backups(seen).into();
     overview["tasks"] = seen.progress.iter().map(task).collect();
     overview
 }
 
-fn node(node: &Node, seen: &Observation, verdict: &Verdict) -> Value {
-    let reason = verdict.reasons.iter().find(|reason| reason.node == Some(node.node));
+fn node(node: &Node, seen: &Observation, diagnosis: &Diagnosis) -> Value {
+    let reason = diagnosis.findings.iter().find(|reason| reason.node == Some(node.node));
     let report = seen.report(node.node);
     let pools: Vec<_> =
         node.pools_with(report).iter().map(|record| pool(record, report.is_some())).collect();
@@ -215,14 +228,14 @@ mod tests {
             last_error: "bad block".into(),
             node: 0,
         }];
-        let verdict = health::assess(&seen);
-        let page = overview(&seen, &verdict);
+        let diagnosis = health::diagnose(&seen, &Default::default());
+        let page = overview(&seen, &diagnosis);
         let text = "the move of shop/data has made no progress for 2 min; last error: bad block";
         let reasons = page["reasons"].as_array().unwrap();
         assert!(reasons.iter().any(|reason| reason["text"] == text), "{page}");
 
         let volume = Volume { volume_id: "v".into(), ..Volume::default() };
-        let lists = inventory(&[volume], &[], &troubles(&verdict));
+        let lists = inventory(&[volume], &[], &troubles(&diagnosis));
         let lists: Value = serde_json::from_slice(&lists).unwrap();
         assert_eq!(lists["volumes"][0]["trouble"], "a job makes no progress");
     }

@@ -440,7 +440,7 @@ fn values_replace_their_defaults_everywhere() {
         ("--set-string image.repository=r:5000/h,image.tag=2", "r:5000/h:2", "localhost/holdfast"),
         ("--set directory=/srv/h/", "/srv/h/control.sock", "/var/lib/holdfast"),
         ("--set kubeletDirectory=/data/k", "--kubelet-dir, /data/k,", "/var/lib/kubelet"),
-        ("--set pools.default[0].device=/dev/sdb", r#"[{"device":"/dev/sdb"}]"#, "20Gi"),
+        ("--set pools.default[0].device=/dev/sdb", r#"[{"device":"/dev/sdb"}]"#, r#""size":"#),
         ("--set replicator.bufferMiB=32", "--buffer-mib=32", "--buffer-mib=96"),
         ("--set resources.replicator.requests.cpu=2", r#""cpu":2"#, "500m"),
         ("--set controller.priorityClassName=own", "priorityClassName: own", "kind: PriorityClass"),

@@ -1,6 +1,6 @@
 //! Explains schedules and backup targets, from the status that the controllers give them.
 
-use super::{Answer, Case, Finding};
+use super::{Answer, Case, Explanation};
 use crate::kubernetes::Object;
 use crate::table;
 use core::fmt::Debug;
@@ -60,7 +60,7 @@ impl Case<'_> {
         };
         let name = format!("{} {}", object.kind(), object.full_name());
         let Some(Summary { state, progress, error }) = Summary::of(object) else {
-            let finding = Finding::new(table::NO_STATUS, "no controller has looked at it");
+            let finding = Explanation::new(table::NO_STATUS, "no controller has looked at it");
             return Some(Answer { subject: name, finding: Some(finding) });
         };
         let row = if matches!(object, Object::BackupTarget(_)) || error.starts_with("target ") {
@@ -73,7 +73,7 @@ impl Case<'_> {
         let finding = if error.is_empty() {
             None
         } else {
-            Some(Finding::new(row, error).naming("TARGET", &target))
+            Some(Explanation::new(row, error).naming("TARGET", &target))
         };
         let subject = match (state.as_str(), progress) {
             ("", _) => name,
@@ -85,7 +85,7 @@ impl Case<'_> {
     }
 
     /// A schedule whose last attempt for `claim` (`namespace/name`) has failed.
-    pub(super) fn failing_schedule(&self, claim: &str) -> Option<Finding> {
+    pub(super) fn failing_schedule(&self, claim: &str) -> Option<Explanation> {
         for object in &self.kubernetes.objects {
             let Some(status) = schedule_status(object) else { continue };
             for step in &status.steps {
@@ -96,7 +96,7 @@ impl Case<'_> {
                         object.full_name(),
                         step.error
                     );
-                    return Some(Finding::new(table::SCHEDULE_FAILS, facts));
+                    return Some(Explanation::new(table::SCHEDULE_FAILS, facts));
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Explains what a failover has left behind, and what would prevent the next one.
 
-use super::{Case, Finding};
+use super::{Case, Explanation};
 use crate::condition::Condition;
 use crate::kubernetes::{MANAGER_LABEL, NAME_LABEL, node_name};
 use crate::observation::label;
@@ -17,7 +17,7 @@ fn controller(object: &impl ResourceExt) -> Option<&OwnerReference> {
 
 impl Case<'_> {
     /// Names the pods that have a dead mount on a node.
-    pub(super) fn dead_mounts(&self, node: u64) -> Option<Finding> {
+    pub(super) fn dead_mounts(&self, node: u64) -> Option<Explanation> {
         let describe = |mount: &DeadMount| {
             let pod = self.kubernetes.all::<Pod>().find(|pod| meta::uid(*pod) == mount.pod_uid);
             let pod = pod.map_or_else(|| format!("with UID {}", mount.pod_uid), full_name);
@@ -25,11 +25,12 @@ impl Case<'_> {
             format!("pod {pod} has a dead mount of {volume}")
         };
         let mounts: Vec<_> = self.seen.report(node)?.dead_mounts.iter().map(describe).collect();
-        (!mounts.is_empty()).then(|| Finding::new(Condition::DeadMount.cause(), mounts.join("; ")))
+        (!mounts.is_empty())
+            .then(|| Explanation::new(Condition::DeadMount.cause(), mounts.join("; ")))
     }
 
     /// Explains a volume that was fenced off a node that is still down, and that no pod asks for.
-    pub(super) fn not_replaced(&self, volume: &Volume) -> Option<Finding> {
+    pub(super) fn not_replaced(&self, volume: &Volume) -> Option<Explanation> {
         let node = self.seen.node(&volume.fenced_node_name);
         let node = &node.filter(|node| node.state() == NodeState::Down)?.name;
         let claim = self.kubernetes.find::<Claim>(&volume.claim)?;
@@ -48,11 +49,11 @@ impl Case<'_> {
                 }
             }
         }
-        Some(Finding::new(table::NOT_REPLACED, facts.join("; ")).naming("NODE", node))
+        Some(Explanation::new(table::NOT_REPLACED, facts.join("; ")).naming("NODE", node))
     }
 
     /// Explains a pod that would fail over, but for a claim with a single replica.
-    pub(super) fn cannot_fail_over(&self, pod: &Pod, claims: &[&Claim]) -> Option<Finding> {
+    pub(super) fn cannot_fail_over(&self, pod: &Pod, claims: &[&Claim]) -> Option<Explanation> {
         let opted_out = meta::annotation(pod, "holdfast.dev/failover") == Some("disabled");
         let owner = controller(pod)?;
         if opted_out || owner.kind == "DaemonSet" {
@@ -65,6 +66,6 @@ impl Case<'_> {
         }
         let single = full_name(*claims.iter().find(|claim| replicas(claim) == Some(1))?);
         let facts = format!("it cannot fail over, because claim {single} has only one replica");
-        Some(Finding::new(table::CANNOT_FAIL_OVER, facts))
+        Some(Explanation::new(table::CANNOT_FAIL_OVER, facts))
     }
 }

@@ -1,18 +1,18 @@
 //! Explains lost blocks, also under the name of a snapshot or of a deleted volume.
 
-use super::{Answer, Case, Finding};
+use super::{Answer, Case, Explanation};
 use crate::damage::{describe_losses, loss_condition, remedy};
 use crate::observation::label;
 use client::api::Volume;
 
 impl Case<'_> {
     /// No in-sync replica can read some blocks of `volume`, which may not be recorded yet.
-    pub(super) fn loss(&self, volume: &Volume) -> Finding {
+    pub(super) fn loss(&self, volume: &Volume) -> Explanation {
         let line = loss_condition(volume).cause();
-        let finding = Finding {
+        let finding = Explanation {
             next: remedy(self.seen, &[volume]),
             damaged_volume: Some(volume.volume_id.clone()),
-            ..Finding::new(line, format!("{}: {}", line.symptom, describe_losses(volume)))
+            ..Explanation::new(line, format!("{}: {}", line.symptom, describe_losses(volume)))
         };
         finding.naming("VOLUME", label(volume))
     }

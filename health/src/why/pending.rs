@@ -1,6 +1,6 @@
 //! Explains a claim that has no volume yet.
 
-use super::{Case, Finding, unschedulable, waits_for_stork};
+use super::{Case, Explanation, unschedulable, waits_for_stork};
 use crate::binding::{TOPOLOGY_NODE, TOPOLOGY_ZONE};
 use crate::kubernetes::{SELECTED_NODE, class_name, parameter, requested_size};
 use crate::observation::size;
@@ -12,15 +12,15 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use resources::meta::{annotation, full_name};
 
 impl Case<'_> {
-    pub(super) fn pending(&self, claim: &Claim) -> Finding {
+    pub(super) fn pending(&self, claim: &Claim) -> Explanation {
         let Some(class) = self.class_of(claim) else {
-            return Finding::new(
+            return Explanation::new(
                 table::NO_CLASS,
                 format!("StorageClass {:?} does not exist", class_name(claim)),
             );
         };
         if let Some(key) = foreign_topology_key(class) {
-            return Finding::new(
+            return Explanation::new(
                 table::FOREIGN_TOPOLOGY,
                 format!("its class selects nodes by {key}"),
             );
@@ -37,7 +37,7 @@ impl Case<'_> {
             && annotation(claim, SELECTED_NODE).is_none()
         {
             let Some(pod) = self.kubernetes.users(&name).next() else {
-                return Finding::new(table::NO_CONSUMER, "no pod uses it");
+                return Explanation::new(table::NO_CONSUMER, "no pod uses it");
             };
             if let Some(found) = waits_for_stork(pod) {
                 return found;
@@ -49,9 +49,9 @@ impl Case<'_> {
         if let Some(progress) = annotation(claim, PROGRESS_ANNOTATION)
             && !is_unschedulable
         {
-            return Finding::new(table::AWAITS_RESTORE, progress);
+            return Explanation::new(table::AWAITS_RESTORE, progress);
         }
-        match Finding::of_messages(&messages) {
+        match Explanation::of_messages(&messages) {
             // Only the error has the size of a source's data, or names a broken path or a constraint.
             Some(found)
                 if claim.spec.as_ref().is_some_and(|spec| spec.data_source.is_some())
@@ -65,11 +65,11 @@ impl Case<'_> {
                 if [table::NO_CAPACITY.cause, table::TOO_FEW_NODES.cause]
                     .contains(&found.cause) =>
             {
-                Finding { facts: self.capacity_report(claim, class), ..found }
+                Explanation { facts: self.capacity_report(claim, class), ..found }
             }
             Some(found) => found,
-            None if had_errors => Finding::new(table::RESOLVED, table::RESOLVED.symptom),
-            None => Finding::new(table::NO_PROVISIONER, "no error has been reported"),
+            None if had_errors => Explanation::new(table::RESOLVED, table::RESOLVED.symptom),
+            None => Explanation::new(table::NO_PROVISIONER, "no error has been reported"),
         }
     }
 

@@ -102,14 +102,14 @@ fn each_problem_gets_its_root_cause_and_remedy() {
         ("beside", |s| take_down(s, 2), "ext4 has errors", "e2fsck"),
         ("node/n1", dead, "pod shop/pg-0 has a dead mount of shop/data-pg-0", "Delete the pod"),
         ("pg-0", dead, "mount is dead", "Delete the pod"),
-        ("pg-0", |s| take_down(s, 2), "1 of 2 replicas in sync: node n2 is down", "Start n2"),
+        ("pg-0", |s| take_down(s, 2), "shop/beside): node n2 is down", "Start n2"),
         ("pg-0", |s| s.leader_error = Some("none".into()), "no leader", "Repair the network"),
         ("pvc-1", |s| silence(s, 2), "n2 does not respond", "Check n2"),
         (
             "pvc-1",
             |s| (1..=2).for_each(|n| take_down(s, n)),
-            "n1 down, n2 down",
-            "get shop/data-pg-0",
+            "(n1 down, n2 down): node n1 is down",
+            "Start n1",
         ),
         ("data-pg-0", |s| s.cluster.volumes.clear(), "volume does not exist", "Compare"),
         ("n4", |_| {}, "node-x/join is not ready", "wipefs"),
@@ -418,7 +418,7 @@ fn notice_has_advice_unless_the_state_contradicts_it() {
     for (reason, expected) in [
         ("MetadataDiverged", None),
         ("FilesystemNearlyFull", None),
-        ("CertificateNotRenewed", Some(table::OWN_WARNING.next)),
+        ("PoolNotExpanded", Some(table::OWN_WARNING.next)),
     ] {
         let mut seen = healthy();
         let notice =
@@ -433,7 +433,7 @@ fn notice_has_advice_unless_the_state_contradicts_it() {
 fn denied_user_is_told_which_roles_to_ask_for() {
     let leader_error = Some(ErrorCode::PermissionDenied.tag("nodes is forbidden"));
     let seen = Observation { leader_error, ..Observation::default() };
-    assert_eq!(assess(&seen).health, Health::Unknown);
+    assert_eq!(crate::diagnose(&seen, &Kubernetes::default()).health, Health::Unknown);
     for name in ["PermissionDenied", "n1"] {
         let next = why(&seen, &Fixture::default(), name).unwrap().finding.unwrap().next;
         assert!(next.contains("holdfast-administrator"), "{next}");

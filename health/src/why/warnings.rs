@@ -1,7 +1,7 @@
 //! Selects the Events and notices that still apply. They outlive their causes, so one that reports a
 //! state is ignored when the current state is known.
 
-use super::{Case, Finding};
+use super::{Case, Explanation};
 use crate::kubernetes::{requested_size, warning_text};
 use crate::shares::is_served;
 use crate::table;
@@ -9,8 +9,10 @@ use client::api::NodeState;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim as Claim;
 use types::{ErrorCode, parse_size};
 
-/// The reasons, other than error codes, of warnings about a state that `assess` checks.
-const STATE_REASONS: [&str; 5] = [
+/// The reasons, other than error codes, of warnings about a state for which there is a finding.
+const STATE_REASONS: [&str; 7] = [
+    "CaExpiring:",
+    "CertificateNotRenewed:",
     "ReplicasMissing:",
     "NoInSyncReplicaReachable:",
     "AllInSyncReplicasFailed:",
@@ -22,14 +24,14 @@ const CHANGE_REASONS: [&str; 4] =
     ["VolumeResizeFailed:", "FileSystemResizeFailed:", "VolumeModifyFailed:", "ExternalExpanding:"];
 
 impl Case<'_> {
-    /// Whether `message` reports a state that is over, or that a [`crate::Reason`] describes.
+    /// Whether `message` reports a state that is over, or that a [`crate::Finding`] describes.
     pub(super) fn is_superseded(&self, message: &str) -> bool {
         match ErrorCode::find(message) {
             Some(ErrorCode::NoQuorum) => self.seen.leader_error.is_none(),
             Some(ErrorCode::NodeDown | ErrorCode::AttachedNodeDown) => {
                 self.seen.cluster.nodes.iter().all(|node| node.state() == NodeState::Up)
             }
-            Some(ErrorCode::NoReplicaAvailable) => self.reasons.is_empty(),
+            Some(ErrorCode::NoReplicaAvailable) => self.findings.is_empty(),
             Some(
                 ErrorCode::IoPaused
                 | ErrorCode::OutOfSpace
@@ -44,7 +46,7 @@ impl Case<'_> {
 
     /// Explains the warnings that nodes have raised in the last few minutes. `about` selects them
     /// by node id and volume id.
-    pub(super) fn notices(&self, about: impl Fn(u64, &str) -> bool) -> Option<Finding> {
+    pub(super) fn notices(&self, about: impl Fn(u64, &str) -> bool) -> Option<Explanation> {
         let mut messages = Vec::new();
         for report in self.seen.reports.values().flatten() {
             for notice in report.notices.iter().rev() {
@@ -61,11 +63,11 @@ impl Case<'_> {
                 }
             }
         }
-        Finding::of_messages_or(table::OWN_WARNING, &messages)
+        Explanation::of_messages_or(table::OWN_WARNING, &messages)
     }
 
     /// What blocks a claim that is being expanded or modified.
-    pub(super) fn change(&self, claim: &Claim) -> Option<Finding> {
+    pub(super) fn change(&self, claim: &Claim) -> Option<Explanation> {
         let requested = requested_size(claim);
         let status = claim.status.as_ref()?;
         let capacity = status.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
@@ -90,7 +92,7 @@ impl Case<'_> {
         }
         if errors.is_empty() && has("FileSystemResizePending") {
             let finding =
-                Finding::new(table::CHANGE_PENDING, "only its filesystem is left to expand");
+                Explanation::new(table::CHANGE_PENDING, "only its filesystem is left to expand");
             return Some(finding.causing(&effect));
         }
         if errors.is_empty() {
@@ -100,8 +102,10 @@ impl Case<'_> {
             );
         }
         errors.retain(|error| !self.is_superseded(error));
-        let finding = Finding::of_messages_or(table::CHANGE_PENDING, &errors)
-            .unwrap_or_else(|| Finding::new(table::CHANGE_PENDING, "there is no current error"));
+        let finding =
+            Explanation::of_messages_or(table::CHANGE_PENDING, &errors).unwrap_or_else(|| {
+                Explanation::new(table::CHANGE_PENDING, "there is no current error")
+            });
         Some(finding.causing(&effect))
     }
 }

@@ -110,6 +110,8 @@ pub fn command(
         format!("umid={NAME}"),
         format!("ubda={}", data_file(layout, node).display()),
         format!("ubdb={}", layout.pool_file(node).display()),
+        // A spare disk, whose contents do not matter; see init.sh.
+        format!("ubdcr={}", init_file(layout, node).display()),
         // Keep the MAC address across reboots, because the other nodes have it in their ARP caches.
         format!(
             "vec0:transport=raw,ifname=eth0,gro=1,mac=02:77:00:00:{:02x}:{node:02x}",

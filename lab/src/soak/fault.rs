@@ -30,6 +30,8 @@ const FREEZE: Duration = Duration::from_secs(15);
 const FULL: Duration = Duration::from_secs(3);
 
 const SLOW_LINK: Link = Link { mbit: Some(100), delay: Duration::from_millis(1) };
+const DISTANT_LINK: Link = Link { mbit: None, delay: Duration::from_millis(30) };
+const DRAGGING_DISK: Profile = Profile { latency: Duration::from_millis(700), ..Profile::INSTANT };
 const LOSSY: Filter = Filter { loss_percent: 1.0, mtu: None };
 const SMALL_MTU: Filter = Filter { loss_percent: 0.0, mtu: Some(1400) };
 
@@ -69,10 +71,14 @@ pub enum FaultKind {
     DiskErrors,
     /// Requests to the pool's disk do not complete.
     DiskHangs,
+    /// Each request to the pool's disk takes 700 ms.
+    DiskDrags,
     /// The disk is as slow as a hard disk.
     SlowDisk,
     /// The node's link has 100 Mbit/s and 1 ms of delay.
     SlowLink,
+    /// The node's link has 30 ms of delay.
+    DistantLink,
     /// The node's link loses 1 % of its frames.
     LossyLink,
     /// The node's link silently drops large frames.
@@ -254,6 +260,8 @@ impl fmt::Display for Fault {
             }
             FaultKind::DiskErrors => write!(f, "disk of {victim} fails"),
             FaultKind::DiskHangs => write!(f, "disk of {victim} hangs"),
+            FaultKind::DiskDrags => write!(f, "disk of {victim} takes 700 ms for a request"),
+            FaultKind::DistantLink => write!(f, "link of {victim} with 30 ms of delay"),
             FaultKind::SlowDisk => write!(f, "disk of {victim} as slow as a hard disk"),
             FaultKind::SlowLink => write!(f, "link of {victim} at 100 Mbit/s with 1 ms of delay"),
             FaultKind::LossyLink => write!(f, "link of {victim} loses 1 % of frames"),
@@ -293,6 +301,7 @@ impl Fault {
                 REBOOT
             }
             FaultKind::Switch(_) | FaultKind::MtuMismatch => FREEZE,
+            FaultKind::DiskDrags | FaultKind::DistantLink => FREEZE,
             FaultKind::SlowDisk | FaultKind::SlowLink | FaultKind::LossyLink => CUT,
             FaultKind::Clock { .. } | FaultKind::Copied => CUT,
             // The damage stays until Holdfast repairs it.
@@ -373,7 +382,9 @@ impl Fault {
                 FaultKind::DiskErrors => lab.set_disk(*node, Mode::Errors)?,
                 FaultKind::DiskHangs => lab.set_disk(*node, Mode::Hangs)?,
                 FaultKind::SlowDisk => lab.set_disk_profile(*node, Profile::HARD_DISK)?,
+                FaultKind::DiskDrags => lab.set_disk_profile(*node, DRAGGING_DISK)?,
                 FaultKind::SlowLink => lab.set_link(*node, SLOW_LINK)?,
+                FaultKind::DistantLink => lab.set_link(*node, DISTANT_LINK)?,
                 FaultKind::LossyLink => lab.set_filter(*node, None, LOSSY)?,
                 FaultKind::MtuMismatch => lab.set_filter(*node, None, SMALL_MTU)?,
                 FaultKind::Switch(switch) => return lab.set_switch(switch),
@@ -399,8 +410,12 @@ impl Fault {
                 FaultKind::Cut(_) => lab.heal(*node)?,
                 FaultKind::Freeze => lab.signal(*node, REPLICATOR, Signal::SIGCONT, None)?,
                 FaultKind::FreezeAll => signal_all(lab, *node, Signal::SIGCONT)?,
-                FaultKind::SlowDisk => lab.set_disk_profile(*node, Profile::INSTANT)?,
-                FaultKind::SlowLink => lab.set_link(*node, Link::default())?,
+                FaultKind::SlowDisk | FaultKind::DiskDrags => {
+                    lab.set_disk_profile(*node, Profile::INSTANT)?
+                }
+                FaultKind::SlowLink | FaultKind::DistantLink => {
+                    lab.set_link(*node, Link::default())?
+                }
                 FaultKind::LossyLink | FaultKind::MtuMismatch => {
                     lab.set_filter(*node, None, Filter::default())?;
                 }

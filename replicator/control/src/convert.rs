@@ -118,6 +118,9 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
                 }
                 .into(),
                 status: replica_status(state, volume, replica).into(),
+                disk_is_out: replica.state == ReplicaState::Ready
+                    && state.is_unavailable(replica)
+                    && !state.is_down(replica.node),
                 leaving: replica.leaving,
                 pool_id: replica.pool.to_string(),
                 control_address: control_address(state, replica.node),

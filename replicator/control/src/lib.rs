@@ -40,5 +40,5 @@ pub use export::DataStream;
 pub use node::{Node, Proposer};
 pub use plane::{ControlPlane, Parts, RunError};
 pub use pools::{DiskError, Gauge, RecoveredPool, Space, Storage};
-pub use reports::BrokenPaths;
+pub use reports::Paths;
 pub use status::{CommandError, data_status};

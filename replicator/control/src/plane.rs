@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::pools::{self, DiskError, Pools, Storage, catalog};
 use crate::raft::MetaHandle;
 use crate::recovery::{self, Recovery};
-use crate::reports::BrokenPaths;
+use crate::reports::Paths;
 use crate::rpc::{self, Diagnose, Handles};
 use crate::shares::{self, Shares};
 use crate::snapshots::Snapshots;
@@ -112,10 +112,15 @@ impl ControlPlane {
         self.handles.node.clone()
     }
 
+    #[must_use]
+    pub fn data(&self) -> DataHandle {
+        self.handles.data.clone()
+    }
+
     /// Where the host reports what its probes of the data paths find.
     #[must_use]
-    pub fn broken_paths(&self) -> Arc<BrokenPaths> {
-        self.handles.broken_paths.clone()
+    pub fn paths(&self) -> Arc<Paths> {
+        self.handles.paths.clone()
     }
 
     /// Adds a background task of the host. Like the others, it ends [`Self::run`] if it panics.
@@ -175,7 +180,7 @@ async fn create_parts(host: &Parts) -> Result<Handles, DiskError> {
     let identities = Arc::new(Identities::new(node.clone()));
     let reports = Reports::default();
     let heartbeats = reports.heartbeats.clone();
-    let broken_paths = reports.broken_paths.clone();
+    let paths = reports.paths.clone();
     let pools =
         Pools::open(node.clone(), data.clone(), host.storage.clone(), reports.jobs.clone()).await?;
     let attacher = Attacher::new(
@@ -184,6 +189,7 @@ async fn create_parts(host: &Parts) -> Result<Handles, DiskError> {
         pools.clone(),
         host.devices.clone(),
         reports.volume_spaces.clone(),
+        paths.clone(),
     );
     let shares = Shares::new(node.clone(), attacher.clone());
     let snapshots = Snapshots::new(node.clone(), attacher.clone(), heartbeats.clone());
@@ -208,7 +214,7 @@ async fn create_parts(host: &Parts) -> Result<Handles, DiskError> {
         data,
         identities,
         heartbeats,
-        broken_paths,
+        paths,
         pools,
         attacher,
         shares,

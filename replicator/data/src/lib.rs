@@ -45,6 +45,7 @@ mod pool;
 mod pool_thread;
 mod sealers;
 mod thread;
+mod trend;
 mod volumes;
 mod write_back_log;
 
@@ -60,4 +61,5 @@ pub use pool::{
     pool_id, retry_while_in_use, wipe_pool,
 };
 pub use pool_thread::PoolThread;
+pub use trend::Latency;
 pub use write_back_log::WriteBackLog;

@@ -5,9 +5,11 @@
 //! a clock, and allocates only when more requests are in flight than ever before. No decision may
 //! depend on its counts.
 
+use crate::trend::{Latency, Trend};
 use core::time::Duration;
+use hostio::tcp_info::TcpInfo;
 use std::collections::HashMap;
-use types::{BlockOp, Instant, VolumeId};
+use types::{BlockOp, Instant, NodeId, VolumeId};
 
 /// Upper bounds, inclusive, of the buckets of [`Counts::buckets`]: from an NVMe disk to an engine's timeout.
 pub const LATENCY_BOUNDS: [Duration; 14] = [
@@ -52,6 +54,7 @@ pub struct IoStatistics {
     pub in_flight: u64,
     /// The age of the oldest request in flight. A hung request appears in no histogram.
     pub oldest: Duration,
+    pub latency: Latency,
 }
 
 /// The data thread's counters at one moment.
@@ -65,6 +68,8 @@ pub struct Statistics {
     /// Each volume with an engine on this node, with its front-end requests since the engine
     /// started.
     pub volumes: Vec<(VolumeId, engine::Status, IoStatistics)>,
+    /// Each connection with another node.
+    pub connections: Vec<(NodeId, TcpInfo)>,
 }
 
 /// The kind of a request and its length in bytes.
@@ -94,6 +99,7 @@ pub(crate) struct Meter {
     /// Peers cannot choose the ids, so a fast hash is safe.
     in_flight: HashMap<u64, (Operation, Instant), foldhash::fast::FixedState>,
     ended: IoStatistics,
+    trend: Trend,
 }
 
 impl Meter {
@@ -117,6 +123,7 @@ impl Meter {
         let took = now.since(begun);
         counts.buckets[LATENCY_BOUNDS.partition_point(|bound| *bound < took)] += 1;
         counts.time += took;
+        self.trend.record(now, took, bytes);
         if succeeded {
             // Discards of a whole volume are cheap and can add up to any number. An overflow panic
             // would kill the thread.
@@ -129,7 +136,8 @@ impl Meter {
     pub(crate) fn read(&self, now: Instant) -> IoStatistics {
         let oldest = self.in_flight.values().map(|(_, begun)| now.since(*begun)).max();
         let in_flight = self.in_flight.len() as u64;
-        IoStatistics { in_flight, oldest: oldest.unwrap_or_default(), ..self.ended }
+        let latency = self.trend.read(now);
+        IoStatistics { in_flight, oldest: oldest.unwrap_or_default(), latency, ..self.ended }
     }
 }
 
@@ -146,7 +154,8 @@ mod tests {
             let time = Duration::from_nanos(nanoseconds);
             let mut read = Counts { time, bytes: 512, ..Counts::default() };
             read.buckets[bucket] = 1;
-            assert_eq!(meter.read(Instant(0)), IoStatistics { read, ..IoStatistics::default() });
+            let found = IoStatistics { latency: Latency::default(), ..meter.read(Instant(0)) };
+            assert_eq!(found, IoStatistics { read, ..IoStatistics::default() });
         }
     }
 

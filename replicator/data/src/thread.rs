@@ -474,6 +474,7 @@ impl Thread {
             disk: self.store.disk_statistics(now),
             checksum_errors: self.store.checksum_errors(),
             volumes,
+            connections: self.net.statistics(),
         }
     }
 

@@ -32,6 +32,7 @@ pub mod shared_page;
 pub mod space;
 pub mod superblock;
 pub mod tap;
+pub mod tcp_info;
 pub mod ublk;
 pub mod unix;
 pub mod users;

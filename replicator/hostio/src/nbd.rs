@@ -9,11 +9,11 @@ use crate::HostError;
 use crate::netlink::{Attributes, Family, attribute};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
-use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
+use std::{fs, io};
 
 const FAMILY: &str = "nbd";
 
@@ -91,8 +91,7 @@ pub fn probe() -> Result<(), String> {
 /// # Errors
 /// EMFILE and the like.
 pub fn connection() -> io::Result<(OwnedFd, OwnedFd)> {
-    let flags = SockFlag::SOCK_CLOEXEC;
-    let (kernel, server) = socketpair(AddressFamily::Unix, SockType::Stream, None, flags)?;
+    let (kernel, server) = pair_for_containers()?;
     for end in [&kernel, &server] {
         // Exceed net.core.wmem_max if permitted. A smaller buffer only costs performance.
         if setsockopt(end, sockopt::SndBufForce, &SEND_BUFFER).is_err() {
@@ -100,6 +99,20 @@ pub fn connection() -> io::Result<(OwnedFd, OwnedFd)> {
         }
     }
     Ok((kernel, server))
+}
+
+/// The driver sends a request with the credentials of the process that submits it, and drops the connection
+/// if SELinux refuses that. So a daemon in a privileged container labels the sockets as a pod would.
+fn pair_for_containers() -> io::Result<(OwnedFd, OwnedFd)> {
+    const NEW_SOCKETS: &str = "/proc/thread-self/attr/sockcreate";
+    let own_label = fs::read_to_string("/proc/thread-self/attr/current").unwrap_or_default();
+    let is_labelled = own_label.contains(":spc_t:")
+        && fs::write(NEW_SOCKETS, "system_u:system_r:container_t:s0").is_ok();
+    let pair = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC);
+    if is_labelled {
+        fs::write(NEW_SOCKETS, "\n")?;
+    }
+    Ok(pair?)
 }
 
 impl NbdDevice {

@@ -286,6 +286,25 @@ pub fn stable_name(path: &Path) -> PathBuf {
         .unwrap_or_else(|| path.to_owned())
 }
 
+/// The block devices that the kernel may have given the name `path` in another boot, such as /dev/sdc1 for
+/// /dev/sdb. Devices that can be volumes are left out, because a tenant decides what those contain.
+#[must_use]
+pub fn similarly_named(path: &Path) -> Vec<PathBuf> {
+    let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let family = ["sd", "vd", "xvd", "nvme", "mmcblk"].into_iter().find(|of| name.starts_with(of));
+    let (Some(family), Some(directory)) = (family, path.parent()) else { return Vec::new() };
+    let mut found = Vec::new();
+    for entry in std::fs::read_dir(directory).into_iter().flatten().flatten() {
+        let is_disk = std::fs::metadata(entry.path())
+            .is_ok_and(|metadata| metadata.file_type().is_block_device());
+        if is_disk && entry.file_name().to_string_lossy().starts_with(family) {
+            found.push(entry.path());
+        }
+    }
+    found.sort();
+    found
+}
+
 fn whole_blocks(offset: u64, len: usize) -> Result<(), i32> {
     let whole = offset.is_multiple_of(BLOCK)
         && (len as u64).is_multiple_of(BLOCK)

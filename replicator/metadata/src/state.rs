@@ -330,6 +330,12 @@ impl Volume {
         self.origin.unwrap_or(self.volume)
     }
 
+    /// The name under which users know the volume: its claim, or else its own name.
+    #[must_use]
+    pub fn label(&self) -> &str {
+        if self.claim.is_empty() { &self.name } else { &self.claim }
+    }
+
     /// The attached node, unless the attachment is internal.
     #[must_use]
     pub fn user(&self) -> Option<NodeId> {

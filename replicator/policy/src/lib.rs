@@ -15,6 +15,7 @@ pub mod fence;
 pub mod group;
 pub mod jobs;
 pub mod leader;
+pub mod links;
 pub mod liveness;
 pub mod membership;
 pub mod migration;

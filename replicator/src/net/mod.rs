@@ -74,7 +74,7 @@ pub(crate) async fn serve(
         credentials: node.credentials.clone(),
     });
     plane.spawn(transport.clone().run(outbound, node.addresses.watch()));
-    plane.spawn(path_check::run(plane.node(), plane.broken_paths()));
+    plane.spawn(path_check::run(plane.node(), plane.data(), plane.paths()));
 
     let (drain, draining) = watch::channel(false);
     let serving = serve_api(&plane, listeners, draining);

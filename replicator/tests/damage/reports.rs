@@ -5,10 +5,10 @@ use crate::common::{Cluster, until, volume_of};
 use client::Client;
 use client::api::create_volume_request::Source;
 use client::api::{CreateVolumeRequest, ReadSnapshotRequest};
-use health::{Condition, Observer, Reason, assess};
+use health::{Condition, Finding, Observer, diagnose};
 
 /// What the web page says about lost blocks. `status` must agree.
-async fn reported(client: &Client) -> Option<Vec<Reason>> {
+async fn reported(client: &Client) -> Option<Vec<Finding>> {
     let about_losses =
         [Condition::BlocksUnreadable, Condition::BlocksLost, Condition::LossSuspected];
     let mut observer = Observer::new(client.clone());
@@ -17,7 +17,7 @@ async fn reported(client: &Client) -> Option<Vec<Reason>> {
         if seen.leader_error.is_some() {
             return None;
         }
-        let mut reasons = assess(&seen).reasons;
+        let mut reasons = diagnose(&seen, &Default::default()).findings;
         reasons.retain(|reason| about_losses.contains(&reason.condition));
         answers.push(reasons);
     }
@@ -25,11 +25,11 @@ async fn reported(client: &Client) -> Option<Vec<Reason>> {
 }
 
 /// Waits until the only report about losses is `condition`, for exactly these volumes.
-async fn until_reported(client: &Client, condition: Condition, volumes: &[&str]) -> Reason {
+async fn until_reported(client: &Client, condition: Condition, volumes: &[&str]) -> Finding {
     let mut volumes = volumes.to_vec();
     volumes.sort_unstable();
     until(&format!("{condition:?} is reported for {volumes:?}"), async || {
-        let [reason] = <[Reason; 1]>::try_from(reported(client).await?).ok()?;
+        let [reason] = <[Finding; 1]>::try_from(reported(client).await?).ok()?;
         (reason.condition == condition && reason.volumes == volumes).then_some(reason)
     })
     .await

@@ -112,6 +112,8 @@ error_codes! {
     VolumeShared,
     /// Two nodes have a device of the volume, for a live migration.
     VolumeMigrating,
+    /// The target of a live migration cannot reach a replica.
+    DataPathBroken,
 
     /// A snapshot was taken without syncing the filesystem first.
     SnapshotUnsynced,

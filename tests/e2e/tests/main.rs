@@ -4,6 +4,7 @@
 mod backups;
 mod bad_input;
 mod bad_sectors;
+mod catalogue;
 mod csi_node;
 mod csi_sanity;
 mod demo;

@@ -446,3 +446,27 @@ async fn a_device_that_fails_while_its_daemon_exits_is_not_served_again() {
     assert!(stamper.stop().unwrap().error.is_some());
     assert_recreated(&lab, &id).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_a_device_that_could_not_be_resumed() {
+    let lab = e2e::lab_with_disks(None).await.unwrap();
+    let client = lab.local_client(1).unwrap();
+    let (id, device) = attached_alone(&client, "db").await;
+    let stamper = writing(&device, Stamped::default()).await;
+    lab.signal(1, REPLICATOR, Signal::SIGKILL, Some(TIMEOUT)).unwrap();
+    lab.set_disk(1, lab::disk::Mode::Errors).unwrap();
+    lab.start(1).unwrap();
+    let is_lost =
+        async || Ok(client.get_node().await.is_ok_and(|node| node.lost_devices.contains_key(&id)));
+    eventually("the device is given up", is_lost).await.unwrap();
+    let stamped = stamper.stop().unwrap();
+    assert!(stamped.error.is_some());
+
+    lab.set_disk(1, lab::disk::Mode::Healthy).unwrap();
+    e2e::in_sync(&lab, 1, &id).await.unwrap();
+    assert!(e2e::holdfast(&lab, &["status"]).is_err(), "the status is healthy");
+    let attached = async || Ok(client.attach_volume(&id, "").await.is_ok());
+    eventually("the volume is attached again", attached).await.unwrap();
+    stamped.check_flushed(client.get_attachment(&id).await.unwrap().device.as_ref()).unwrap();
+    eventually("healthy", async || Ok(e2e::holdfast(&lab, &["status"]).is_ok())).await.unwrap();
+}

@@ -35,7 +35,7 @@ metadata:
         env:
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
-        resources: {{ toJson .Values.resources.web }}
+        resources: {{ include "holdfast.resources" (list .Values.resources.web 1) }}
         ports:
         - {name: metrics, containerPort: 7427}
         - {name: placement, containerPort: 7430}

@@ -8,10 +8,13 @@ metadata:
   labels: { {{- include "holdfast.labels" $ }}}
   annotations: {{ toJson .annotations }}
 spec:
-  parentRefs: {{ toJson .parentRefs }}
+  # The defaults are spelled out here and below, because Argo CD would report them as a difference.
+  parentRefs:
+  {{- range .parentRefs }}
+  - {{ merge (deepCopy .) (dict "group" "gateway.networking.k8s.io" "kind" "Gateway") | toJson }}
+  {{- end }}
   hostnames: [{{ quote .host }}]
   rules:
-  # These are the defaults, which Argo CD would report as a difference.
   - matches: [{path: {type: PathPrefix, value: /}}]
     backendRefs: [{group: "", kind: Service, name: holdfast-web, port: 80, weight: 1}]
 {{- else if .host }}

@@ -60,9 +60,7 @@ metadata:
     {{- end }}
     - {apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [DELETE]}
     - {apiGroups: [storage.k8s.io], apiVersions: [v1], resources: [csidrivers], resourceNames: [csi.holdfast.dev], operations: [DELETE]}
-    {{- if .Values.securityContextConstraints }}
     - {apiGroups: [security.openshift.io], apiVersions: [v1], resources: ["*"], resourceNames: [holdfast, holdfast-node], operations: [DELETE]}
-    {{- end }}
     - {apiGroups: [""], apiVersions: [v1], resources: [secrets, nodes], operations: [UPDATE]}
   matchConditions:
   # Helm could not upgrade a release whose record says that it is being uninstalled.

@@ -6,6 +6,10 @@ metadata:
   name: holdfast-node
   labels: { {{- include "holdfast.labels" . }}}
 users: [{{ $account }}holdfast-node]
+priority: 0
+allowedCapabilities: []
+defaultAddCapabilities: []
+requiredDropCapabilities: []
 allowPrivilegedContainer: true
 allowPrivilegeEscalation: true
 allowHostDirVolumePlugin: true
@@ -29,6 +33,9 @@ metadata:
   name: holdfast
   labels: { {{- include "holdfast.labels" . }}}
 users: [{{ $account }}holdfast-controller, {{ $account }}holdfast-web, {{ $account }}holdfast-ca, {{ $account }}default]
+priority: 0
+allowedCapabilities: []
+defaultAddCapabilities: []
 allowPrivilegedContainer: false
 allowPrivilegeEscalation: false
 allowHostDirVolumePlugin: false

@@ -30,7 +30,7 @@ tolerations: {{ append (default list .Values.node.tolerations) (dict "key" "hold
 
 {{/* A quantity, in GiB. */}}
 {{- define "holdfast.gibibytes" -}}
-{{- $number := regexFind "^[0-9.]+(e[-+]?[0-9]+)?" (toString .) }}
+{{- $number := regexFind "^[+]?[0-9.]+([eE][-+]?[0-9]+)?" (toString .) }}
 {{- $units := dict "" 1 "m" 1e-3 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "P" 1e15 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 "Pi" 1125899906842624 }}
 {{- divf (mulf $number (get $units (toString . | trimPrefix $number | trimSuffix "B"))) 1073741824 }}
 {{- end }}
@@ -60,6 +60,10 @@ containers has none. Takes (list RESOURCES GIBIBYTES); a large request raises th
   {{- $limit := include "holdfast.gibibytes" $request | floor | add (last .) }}
   {{- $given = merge $given (dict "requests" (dict "memory" $request) "limits" (dict "memory" (printf "%dGi" $limit))) }}
 {{- end }}
+{{- $request := dig "requests" "memory" "0" $given }}
+{{- if gt (include "holdfast.gibibytes" $request | float64) (include "holdfast.gibibytes" $given.limits.memory | float64) }}
+  {{- fail (printf "resources: the memory request %v is above its limit %v; raise limits.memory" $request $given.limits.memory) }}
+{{- end }}
 {{- toJson $given }}
 {{- end }}
 
@@ -86,7 +90,7 @@ containers has none. Takes (list RESOURCES GIBIBYTES); a large request raises th
   {{- end }}
 {{- end }}
 {{- range $pools }}
-  {{- if and .size (contains "M" .size) (lt (regexFind "^[0-9]+" .size | atoi) (contains "Mi" .size | ternary 64 68)) }}
+  {{- if and .size (lt (include "holdfast.gibibytes" .size | float64) 0.0625) }}
     {{- fail (printf "pools: size %s is not accepted; accepted: 64Mi or more" .size) }}
   {{- end }}
   {{- with .file | default .loop }}

@@ -9,6 +9,7 @@ use crate::node::Node;
 use crate::status::denied;
 use client::api::EventKind;
 use core::task::{Context, Poll};
+use credentials::Credentials;
 use policy::authorization::{is_member, nodes_are_administrators};
 use std::sync::Arc;
 use tonic::body::Body;
@@ -46,9 +47,28 @@ async fn check(node: &Node, caller: &Caller, path: &str) -> Result<(), Status> {
     if call.is_permitted(subject, here) || (has_former_rights && call.was_permitted_to_nodes()) {
         return Ok(());
     }
-    Err(denied(format!(
-        "{caller} may not call {path}: use an administrator's credentials (docs/security.md)"
-    )))
+    Err(refusal(node, caller, path))
+}
+
+/// A user's client connects to the Unix socket without its certificate if that, or the node's, is not valid.
+fn refusal(node: &Node, caller: &Caller, path: &str) -> Status {
+    let advice = "use an administrator's credentials (docs/security.md)";
+    if !matches!(caller, Caller::Local(_)) {
+        return denied(format!("{caller} may not call {path}: {advice}"));
+    }
+    let own = node.credentials.as_ref().and_then(Credentials::current);
+    if own.is_some_and(|own| !own.validity().contains(&crate::clock::system_time())) {
+        // A client repeats such a call on a new connection.
+        return Status::unauthenticated(format!(
+            "node {} cannot identify users, because its certificate is not valid by its clock; it \
+             renews the certificate as soon as the CA answers",
+            node.config.node
+        ));
+    }
+    denied(format!(
+        "{caller} may not call {path}: {advice}. If you have passed them, they are not valid by this \
+         machine's clock; check it, and run `holdfast cluster renew FILE`"
+    ))
 }
 
 /// Wraps a service and rejects calls that the caller may not make.

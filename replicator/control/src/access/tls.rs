@@ -90,6 +90,9 @@ pub(crate) fn describe(credentials: &Credentials) -> Option<Tls> {
     Some(Tls {
         ca: identity.ca().to_owned(),
         expires_unix_seconds: seconds(identity.expires_at()),
+        begins_unix_seconds: seconds(identity.validity().start),
+        renewal_overdue: overdue(&identity, system_time()).is_some(),
+        ca_expires_soon: ca_expiring(&identity, system_time()).is_some(),
         trusts_previous_ca: identity.previous_ca_expires_at().is_some(),
     })
 }

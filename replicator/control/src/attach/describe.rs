@@ -47,6 +47,8 @@ pub(crate) async fn describe(attacher: &Attacher, volume: VolumeId) -> Option<ap
         migration_source: migration.is_some_and(|migration| migration.source == here),
         migrated_away: role == Some(Role::Source),
         size_bytes,
+        volume_bytes: record.map_or(0, |record| record.size),
+        latency: None,
         replicas: status.as_ref().map(convert::progress).unwrap_or_default(),
         writes: status.as_ref().map_or(0, |status| status.writes),
         reads: status.as_ref().map_or(0, |status| status.reads),

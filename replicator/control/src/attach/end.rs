@@ -40,6 +40,7 @@ pub(crate) async fn detach(
     let attacher = Arc::clone(attacher);
     let work = runtime::spawn(async move {
         let _operation = operation;
+        attacher.lost_devices.remove(volume);
         let device = match attacher.attachments.inner().get(&volume) {
             Some(Local { device: Some(device), failed: None, standby: None, epoch, .. }) => {
                 Some((device.clone(), *epoch))

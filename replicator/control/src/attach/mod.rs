@@ -33,6 +33,7 @@ mod isr;
 pub(crate) mod keys;
 mod limits;
 mod locate;
+mod lost_devices;
 mod migration;
 mod part;
 mod pause;

@@ -4,9 +4,10 @@ use super::attachments::{Attachments, Origin};
 use super::comparisons::Comparisons;
 use super::device::{Devices, Frontend};
 use super::filesystems::Filesystems;
+use super::lost_devices::LostDevices;
 use crate::node::Node;
 use crate::pools::Pools;
-use crate::reports::VolumeSpaces;
+use crate::reports::{Paths, VolumeSpaces};
 use client::api::{DeadMount, SyncRequest, SyncResult};
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
@@ -23,6 +24,8 @@ pub(crate) struct Attacher {
     pub(super) pools: Arc<Pools>,
     pub(super) devices: Arc<dyn Devices>,
     pub(super) volume_spaces: Arc<VolumeSpaces>,
+    pub(super) paths: Arc<Paths>,
+    pub(super) lost_devices: LostDevices,
     pub(super) attachments: Attachments,
     pub(super) comparisons: Comparisons,
     pub(super) filesystems: Arc<Filesystems>,
@@ -35,6 +38,7 @@ impl Attacher {
         pools: Arc<Pools>,
         devices: Arc<dyn Devices>,
         volume_spaces: Arc<VolumeSpaces>,
+        paths: Arc<Paths>,
     ) -> Arc<Self> {
         Arc::new(Self {
             node,
@@ -42,6 +46,8 @@ impl Attacher {
             pools,
             devices,
             volume_spaces,
+            paths,
+            lost_devices: LostDevices::default(),
             attachments: Attachments::default(),
             comparisons: Comparisons::default(),
             filesystems: Arc::default(),
@@ -72,6 +78,11 @@ impl Attacher {
     /// The pods' mounts of earlier attachments, as csi-node last reported them.
     pub(crate) fn dead_mounts(&self) -> Vec<DeadMount> {
         self.attachments.dead_mounts()
+    }
+
+    /// By volume id, why the device of the previous daemon was removed.
+    pub(crate) fn lost_devices<T: FromIterator<(String, String)>>(&self) -> T {
+        self.lost_devices.reasons()
     }
 
     /// Replaces the dead mounts, and returns the previous list.

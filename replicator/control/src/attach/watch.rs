@@ -40,6 +40,7 @@ pub(super) async fn follow(attacher: Arc<Attacher>) {
         let changes =
             state.changes_since(applied).filter(|changes| changes.nodes.is_empty() && !superseded);
         applied = state.applied;
+        attacher.lost_devices.forget_replaced(&state);
         if failure_timeout != state.failure_timeout {
             failure_timeout = state.failure_timeout;
             sent.clear();

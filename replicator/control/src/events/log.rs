@@ -152,8 +152,16 @@ impl Events {
         }
     }
 
-    fn push(&self, event: api::Event) {
+    fn push(&self, mut event: api::Event) {
         let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        // The event must keep the volume's name when the volume has been deleted.
+        if event.volume.is_empty()
+            && !event.volume_id.is_empty()
+            && let Some(earlier) =
+                log.events.iter().rfind(|earlier| earlier.volume_id == event.volume_id)
+        {
+            event.volume.clone_from(&earlier.volume);
+        }
         log.events.push_back(event);
         if log.events.len() > CAPACITY {
             log.events.pop_front();
@@ -191,20 +199,35 @@ impl Events {
         while let Some(event) = events.next().await {
             let new = event.index > begun;
             let (kind, step) = committed_kind(event.kind);
+            let state = meta.state();
+            let volume = event.volume.and_then(|volume| state.volumes.get(&volume));
             self.push(api::Event {
+                volume: volume.map(|volume| volume.label().to_owned()).unwrap_or_default(),
                 index: event.index,
                 kind: kind.into(),
                 step: step.into(),
                 volume_id: event.volume.map(|volume| volume.to_string()).unwrap_or_default(),
                 node: event.node.unwrap_or_default().0,
                 epoch: event.epoch.unwrap_or_default().0,
-                message: event.message,
+                message: match volume {
+                    Some(volume) => with_labels(event.message, volume),
+                    None => event.message,
+                },
                 boottime_ns: if new { crate::clock::boottime().0 } else { 0 },
                 unix_ms: event.unix_ms,
                 ..api::Event::default()
             });
         }
     }
+}
+
+/// Names `volume` in `message` by its claim, and each of its replicas by its node.
+fn with_labels(mut message: String, volume: &metadata::Volume) -> String {
+    for replica in volume.replicas.values() {
+        let by_node = format!("replica on node {}", replica.node);
+        message = message.replace(&format!("replica {}", replica.replica), &by_node);
+    }
+    message.replace(&format!("{:?}", volume.name), &format!("{:?}", volume.label()))
 }
 
 /// The API's kind and failover step for an event that was committed in Raft.

@@ -4,7 +4,7 @@ use crate::access::Identities;
 use crate::attach::Attacher;
 use crate::node::Node;
 use crate::pools::Pools;
-use crate::reports::{BrokenPaths, Heartbeats, JobReports, VolumeSpaces};
+use crate::reports::{Heartbeats, JobReports, Paths, VolumeSpaces};
 use core::sync::atomic::{AtomicBool, Ordering};
 use data::DataHandle;
 use policy::upgrade::Digest;
@@ -17,7 +17,7 @@ pub(crate) struct Reports {
     pub(crate) heartbeats: Arc<Heartbeats>,
     pub(crate) jobs: Arc<JobReports>,
     pub(crate) volume_spaces: Arc<VolumeSpaces>,
-    pub(crate) broken_paths: Arc<BrokenPaths>,
+    pub(crate) paths: Arc<Paths>,
 }
 
 /// The sender of this node's heartbeats.

@@ -144,7 +144,7 @@ fn record_locally(
     let table = &reports.heartbeats;
     let here = heartbeat.node.config.node;
     let usage_accepted =
-        table.record(heartbeat.pools.node_info(), usage, &reports.broken_paths.borrow());
+        table.record(heartbeat.pools.node_info(), usage, &reports.paths.broken.borrow());
     table.note_failed(here, heartbeat.attacher.failed());
     table.record_jobs(jobs::Reporter::Node(here), job_reports::parse(&reports.jobs.current()));
     let space = table.volume_space(&heartbeat.node.meta.state(), here, space_version);
@@ -169,7 +169,7 @@ fn request(
         returns_within_seconds: if node.restarting() { RESTART_GRACE_SECONDS } else { 0 },
         usage: metadata::encode(usage).unwrap_or_default(),
         space_version,
-        broken_paths: heartbeat.reports.broken_paths.borrow().clone(),
+        broken_paths: heartbeat.reports.paths.broken.borrow().clone(),
         failed_volumes: heartbeat.attacher.failed().iter().map(ToString::to_string).collect(),
     }
 }

@@ -20,6 +20,7 @@ mod reopen;
 mod replace_disk;
 pub(crate) mod salvage;
 pub(crate) mod scrub;
+pub(crate) mod search;
 pub(crate) mod shutdown;
 pub(crate) mod statistics;
 mod storage;

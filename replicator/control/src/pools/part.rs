@@ -8,7 +8,8 @@ use client::api::Filesystem;
 use core::time::Duration;
 use data::{DataHandle, PoolThread};
 use metadata::NodeInfo;
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
 use types::PoolId;
@@ -27,6 +28,8 @@ pub(crate) struct Pools {
     pub(super) changes: Mutex<()>,
     /// The last measurement of the filesystem below the Raft log.
     pub(super) log_filesystem: watch::Sender<Option<Filesystem>>,
+    /// The closed pools that were seen at another path than their own.
+    pub(super) moved: watch::Sender<BTreeMap<PoolId, PathBuf>>,
 }
 
 impl Pools {
@@ -49,6 +52,7 @@ impl Pools {
             disks,
             changes: Mutex::default(),
             log_filesystem: watch::Sender::default(),
+            moved: watch::Sender::default(),
         }))
     }
 

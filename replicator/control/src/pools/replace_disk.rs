@@ -128,9 +128,9 @@ fn consequences(node: &Node, disk: &Disk, old: PoolId) -> ReplaceDiskResponse {
                     }
                 }
             }
-            _ if others.peek().is_none() => response.lost.push(volume.name.clone()),
-            _ if others.any(in_sync) => response.rebuilt.push(volume.name.clone()),
-            _ => response.salvageable.push(volume.name.clone()),
+            _ if others.peek().is_none() => response.lost.push(volume.label().to_owned()),
+            _ if others.any(in_sync) => response.rebuilt.push(volume.label().to_owned()),
+            _ => response.salvageable.push(volume.label().to_owned()),
         }
     }
     response

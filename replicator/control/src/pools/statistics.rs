@@ -10,17 +10,46 @@ use std::collections::BTreeMap;
 use store::ReplicaInfo;
 use types::VolumeId;
 
-/// The disks and pools of this node and the orphans in them, for GetNode.
-pub(crate) async fn describe_all(pools: &Pools) -> (Vec<api::Pool>, Vec<api::Orphan>) {
-    let mut described = Vec::new();
-    let mut orphans = Vec::new();
-    for entry in pools.disks.entries() {
-        described.push(describe(&pools.node, &entry).await);
-        if let Some(disk) = &entry.disk {
-            orphans.extend_from_slice(&disk.orphans.borrow());
-        }
+/// What GetNode says about the disks of this node.
+#[derive(Default)]
+pub(crate) struct Described {
+    pub(crate) pools: Vec<api::Pool>,
+    pub(crate) orphans: Vec<api::Orphan>,
+    /// Of the volumes that are attached here.
+    pub(crate) latencies: BTreeMap<VolumeId, api::Latency>,
+}
+
+pub(crate) async fn describe_all(pools: &Pools) -> Described {
+    let mut all = Described::default();
+    let mut disks = BTreeMap::new();
+    for thread in pools.data.threads() {
+        let Ok(counted) = thread.statistics().await else { continue };
+        disks.insert(thread.address(), latency(&counted.disk));
+        all.latencies.extend(counted.volumes.iter().map(|(id, _, io)| (*id, latency(io))));
     }
-    (described, orphans)
+    for entry in pools.disks.entries() {
+        let mut pool = describe(&pools.node, &entry).await;
+        if let Some(disk) = &entry.disk {
+            pool.latency = disks.get(&disk.data.address()).copied();
+            all.orphans.extend_from_slice(&disk.orphans.borrow());
+        }
+        if let Some(path) = entry.pool.and_then(|own| pools.moved.borrow().get(&own.id).cloned()) {
+            pool.found_at = path.display().to_string();
+        }
+        all.pools.push(pool);
+    }
+    all
+}
+
+fn latency(counted: &IoStatistics) -> api::Latency {
+    let data::Latency { recent, usual, is_slow, stall, silence } = counted.latency;
+    api::Latency {
+        recent_us: recent.unwrap_or_default().as_micros() as u64,
+        usual_us: usual.unwrap_or_default().as_micros() as u64,
+        slow: is_slow,
+        waiting_us: counted.oldest.min(silence).as_micros() as u64,
+        stalled_us: stall.unwrap_or_default().as_micros() as u64,
+    }
 }
 
 async fn describe(node: &Node, Entry { disk, pool }: &Entry) -> api::Pool {

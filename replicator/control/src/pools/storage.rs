@@ -53,6 +53,9 @@ pub trait Storage: Send + Sync {
     /// A path to the same disk that is still valid after a reboot.
     fn stable_name(&self, path: &Path) -> PathBuf;
 
+    /// The paths that the disk of `path` may have after a reboot.
+    fn similarly_named(&self, path: &Path) -> Vec<PathBuf>;
+
     /// The boot id that [`Self::open`] has saved for `pool`, if it is still valid.
     fn saved_boot(&self, pool: PoolId) -> Option<BootId>;
 

@@ -18,6 +18,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) fn start(pools: &Arc<Pools>, tasks: &mut JoinSet<()>) {
     tasks.spawn(free_space::watch_log(Arc::clone(pools)));
     tasks.spawn(serve_all(Arc::clone(pools)));
+    tasks.spawn(super::search::run(Arc::clone(pools)));
     tasks.spawn(follow_record(Arc::clone(pools)));
 }
 

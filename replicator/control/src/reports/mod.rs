@@ -7,9 +7,16 @@ mod heartbeat_table;
 pub(crate) mod job_reports;
 mod volume_space;
 
+use client::api::{BrokenPath, Link};
+use tokio::sync::watch;
+
 pub(crate) use heartbeat_table::{Heartbeats, SnapshotGuard};
 pub(crate) use job_reports::JobReports;
 pub(crate) use volume_space::VolumeSpaces;
 
-/// The data paths from this node that do not work.
-pub type BrokenPaths = tokio::sync::watch::Sender<Vec<client::api::BrokenPath>>;
+/// What the host's probes have found out about the data paths from this node.
+#[derive(Debug, Default)]
+pub struct Paths {
+    pub broken: watch::Sender<Vec<BrokenPath>>,
+    pub links: watch::Sender<Vec<Link>>,
+}

@@ -6,8 +6,8 @@ use crate::heartbeat::Heartbeat;
 use crate::node::Node;
 use crate::pools::Pools;
 use crate::recovery::Recovery;
-use crate::reports::BrokenPaths;
 use crate::reports::Heartbeats;
+use crate::reports::Paths;
 use crate::shares::Shares;
 use crate::snapshots::Snapshots;
 use client::api::Diagnostics;
@@ -24,7 +24,7 @@ pub(crate) struct Handles {
     pub data: DataHandle,
     pub identities: Arc<Identities>,
     pub heartbeats: Arc<Heartbeats>,
-    pub broken_paths: Arc<BrokenPaths>,
+    pub paths: Arc<Paths>,
     pub pools: Arc<Pools>,
     pub attacher: Arc<Attacher>,
     pub shares: Arc<Shares>,

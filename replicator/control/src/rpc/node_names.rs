@@ -17,13 +17,13 @@ use types::{NodeId, VolumeId};
 pub(crate) fn with_names(state: &State, event: Event) -> Event {
     let node = state.nodes.get(&NodeId(event.node));
     let volume = event.volume_id.parse().ok().and_then(|id: VolumeId| state.volumes.get(&id));
-    let called = |volume: &metadata::Volume| {
-        let known = [&volume.claim, &volume.name].into_iter().find(|name| !name.is_empty());
-        known.cloned().unwrap_or_default()
-    };
     Event {
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
-        volume: volume.map_or_else(|| event.volume_id.clone(), called),
+        volume: match volume {
+            Some(volume) => volume.label().to_owned(),
+            None if event.volume.is_empty() => event.volume_id.clone(),
+            None => event.volume.clone(),
+        },
         message: named(state, &event.message).into_owned(),
         ..event
     }

@@ -80,6 +80,10 @@ pub(super) struct Conn {
 }
 
 impl Conn {
+    pub(super) fn tcp_info(&self) -> Option<hostio::tcp_info::TcpInfo> {
+        hostio::tcp_info::TcpInfo::of(&self.fd).ok()
+    }
+
     pub(super) fn new(owner: u32, fd: Fd, purpose: Purpose, now: Instant) -> Self {
         // These options let the kernel detect a peer that vanished silently. If they cannot be set,
         // detection is only slower.

@@ -19,6 +19,7 @@ use crate::owner::{LISTENER, OwnerNumbers};
 use conn::Conn;
 use core::fmt::Display;
 use flow::{Class, Submission};
+use hostio::tcp_info::TcpInfo;
 use hostio::{Completion, Fd, Op, Token};
 use peers::Peers;
 use refusals::{Refusal, Refusals};
@@ -86,6 +87,12 @@ impl Connections {
         if !std::mem::replace(&mut self.listening, true) {
             self.submit_accept(cx);
         }
+    }
+
+    /// The kernel's counters of each connection whose peer is known.
+    pub(crate) fn statistics(&self) -> Vec<(NodeId, TcpInfo)> {
+        let conns = self.conns.iter();
+        conns.filter_map(|(owner, conn)| self.peers.node(*owner).zip(conn.tcp_info())).collect()
     }
 
     // ---- opening -----------------------------------------------------------------------------

@@ -74,6 +74,10 @@ impl Peers {
         }
     }
 
+    pub(super) fn node(&self, owner: u32) -> Option<NodeId> {
+        self.nodes.get(&owner.into()).map(|(node, _)| *node)
+    }
+
     fn peer(&mut self, link: u64) -> Option<&mut Peer> {
         self.peers.get_mut(&self.nodes.get(&link)?.0)
     }

@@ -44,7 +44,7 @@ async fn s3_servers_store_backups_that_restic_restores() {
             "AWS_SECRET_ACCESS_KEY: ",
         );
         site.refused("env -u AWS_ACCESS_KEY_ID holdfast backup create db", "AWS_ACCESS_KEY_ID: ");
-        let probed = site.sh("holdfast --json backup probe");
+        let probed = site.sh("holdfast --json backup check --access");
         assert_eq!(probed, r#"{"append_only":false,"has_repository":false,"versioned":false}"#);
         round_trip(&site);
         site.refused("holdfast backup probe --key-file <(echo wrong)", "key: ");
@@ -195,8 +195,9 @@ async fn restore_selects_by_time_and_keeps_groups_together() {
         "delete {} --yes",
         second.iter().find(|backup| backup["volume"] == "wal").unwrap()["id"]
     ));
-    assert!(warnings().contains("together with wal"));
-    site.backup("create db");
+    assert!(warnings().contains("name them all"));
+    let alone = site.backup("create db").remove(0);
+    assert_eq!(site.backup("restore db --dry-run")[0]["id"], alone["id"]);
     let chosen = site.backup("restore db wal --dry-run");
     assert_eq!([&chosen[0]["sequence"], &chosen[1]["sequence"]], [&first[0]["sequence"]; 2]);
     site.backup(&format!("delete {} --yes", site.backup("list db")[2]["id"]));

@@ -4,10 +4,11 @@ use super::ledger::Ledger;
 use super::support::{Disk, Step, assert_locked_out, claim, cluster};
 use e2e::{TIMEOUT, eventually};
 use lab::exec::run_async;
-use lab::layout::Layout;
-use lab::net::Link;
+use lab::layout::{DATA_PORT, Layout};
+use lab::net::{Cut, Link};
 use lab::{Lab, daemons, kubelet};
 use std::fs::{self, File, OpenOptions};
+use std::io::{Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use tokio::process::Command;
@@ -186,4 +187,39 @@ async fn resync_continues_across_migrations() {
     lab.set_link(3, Link::default()).unwrap();
     assert_filled(&guest.device, FILLED_MIB);
     disk.finish(&guest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn target_is_refused_while_it_cannot_reach_a_replica() {
+    let Some(lab) = cluster().await else { return };
+    let disk = Disk::create(&lab, &claim("machine", &[])).await;
+    disk.kubelet.stage(1, &disk.volume, "", TIMEOUT).await.unwrap();
+    let target = lab.local_client(3).unwrap();
+    lab.cut_some(3, Cut::Port(DATA_PORT)).unwrap();
+    let knows = async || Ok(target.get_node().await?.broken_paths.len() == 2);
+    eventually("n3 knows that its paths are broken", knows).await.unwrap();
+
+    let refused = disk.kubelet.stage_once(3, &disk.volume, "").await.unwrap_err();
+    assert!(format!("{refused:#}").contains("cannot reach the data port"), "{refused:#}");
+    assert_eq!(disk.state().await.migration, None);
+
+    lab.heal(3).unwrap();
+    let staged = async || Ok(disk.kubelet.stage_once(3, &disk.volume, "").await.is_ok());
+    eventually("n3 is accepted", staged).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expansion_during_a_migration_reaches_both_devices() {
+    let Some(lab) = cluster().await else { return };
+    let disk = Disk::create(&lab, &claim("machine", &[])).await;
+    let id = &disk.volume.volume_id;
+    for node in [1, 2] {
+        disk.kubelet.stage(node, &disk.volume, "", TIMEOUT).await.unwrap();
+    }
+    e2e::holdfast(&lab, &["volume", "expand", id, "--size", "2GiB"]).unwrap();
+    for node in [1, 2] {
+        let device = lab.local_client(node).unwrap().get_attachment(id).await.unwrap().device;
+        let size = File::open(device).unwrap().seek(SeekFrom::End(0)).unwrap();
+        assert_eq!(size, 2048 * MIB, "node {node}");
+    }
 }

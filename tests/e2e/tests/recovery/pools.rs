@@ -284,3 +284,37 @@ async fn second_pools_are_salvaged_and_their_orphans_adopted() {
     holds(&lab, &volume, 1).await;
     holds(&lab, &newer, 2).await;
 }
+
+/// Gives `devices` the names sda, sdb and so on in the lab's directory, and returns these paths.
+fn name_in_order(lab: &Lab, devices: &[&str]) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
+    for (device, letter) in devices.iter().zip('a'..) {
+        let path = lab.layout.dir.join(format!("sd{letter}"));
+        run("ln", &["-sf", device, path.to_str().unwrap()]).unwrap();
+        paths.push(path);
+    }
+    paths
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_disk_is_found_after_the_names_have_shifted() {
+    let (lab, [_, second]) = two_volumes(&[2]).await;
+    let disks = Vec::from_iter(pools(&lab, 2).await.into_iter().map(|pool| pool.path));
+    let names = name_in_order(&lab, &[&disks[0], &disks[1]]);
+    reconfigure(&lab, 2, |paths| *paths = names).await;
+    healthy(&lab).await;
+    lab.client(1).unwrap().detach_volume(&second).await.unwrap();
+
+    let stick = blank(&lab, "stick");
+    run("mkfs.ext4", &["-q", &stick]).unwrap();
+    let shifted = name_in_order(&lab, &[&stick, &disks[0], &disks[1]]);
+    reconfigure(&lab, 2, |_| {}).await;
+    let step = format!("pool add n2 {}", shifted[2].display());
+    let status = status_says(&lab, &step).await;
+    assert!(status.lines().nth(2).unwrap().contains(&step), "{status}");
+
+    cli(&lab, &step).unwrap();
+    reconfigure(&lab, 2, |paths| *paths = shifted[1..].to_vec()).await;
+    healthy(&lab).await;
+    assert_eq!(read(&lab, 1, &second).await, 1);
+}

@@ -86,7 +86,7 @@ fn waits_because(cluster: &Fixture, cause: &str) {
         cause,
     );
     says(cluster, &format!("why pod/{NAME}/pg-0"), cause);
-    says(cluster, "status", "healthy: 3 of 3 nodes up, 0 volumes");
+    says(cluster, "status", "3 of 3 nodes up, 0 volumes");
 }
 
 #[test]

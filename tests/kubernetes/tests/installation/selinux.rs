@@ -48,6 +48,8 @@ fn confined_pod_uses_its_volumes_across_an_update() {
     lab.run(&format!("kubectl wait --for=condition=Ready pod/confined {KUBECTL_TIMEOUT}"));
     let label = in_pod(&lab, "cat /proc/self/attr/current");
     assert!(label.contains("container_t:s0:c1,c2"), "{label}");
+    // Only a kernel that enforces the policy refuses this.
+    in_pod(&lab, "! printf system_u:system_r:container_t:s0:c1 >/proc/self/attr/current");
     in_pod(&lab, r#"grep " /mounted .*context=.*c1,c2" /proc/mounts"#);
     let append =
         "for file in /mounted/log /relabelled/log; do echo written >>$file; sync $file; done";
@@ -57,12 +59,8 @@ fn confined_pod_uses_its_volumes_across_an_update() {
     lab.ready(3);
     in_pod(&lab, append);
     assert_eq!(in_pod(&lab, "cat /mounted/log /relabelled/log"), "written\n".repeat(4));
-
-    let enforces = format!(
-        "kubectl get pods -n {SYSTEM} -l app.kubernetes.io/component=node --field-selector spec.nodeName=n3 -o name |
-         xargs -I POD kubectl exec -n {SYSTEM} POD -c csi-node -- /usr/bin/mount"
-    );
-    lab.says(&enforces, "seclabel");
+    // A refused request to an NBD device is sent again on a new connection, so only the log shows it.
+    assert_eq!(lab.run("sed /setcurrent/d n3/log/denials.log"), "");
 }
 
 fn in_pod(lab: &Lab, script: &str) -> String {

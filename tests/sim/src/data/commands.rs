@@ -94,6 +94,7 @@ impl World {
             pool: self.store(at).map_or(closed, Store::stats),
             disk: IoStatistics::default(),
             checksum_errors: 0,
+            connections: Vec::new(),
             volumes: here
                 .map(|(id, attached)| (*id, attached.engine.status(), IoStatistics::default()))
                 .collect(),

@@ -130,6 +130,10 @@ impl Storage for Host {
         path.to_owned()
     }
 
+    fn similarly_named(&self, _: &Path) -> Vec<PathBuf> {
+        Vec::new()
+    }
+
     fn saved_boot(&self, pool: PoolId) -> Option<BootId> {
         self.boot_files.iter().find_map(|file| file.load(pool))
     }

@@ -19,7 +19,7 @@ use metadata::{ClusterVersion, Command, Refused};
 use policy::attachment::members;
 use std::sync::{Arc, Mutex};
 use tonic::Status;
-use types::{EngineInstance, Epoch, VolumeId};
+use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
 
 /// Timeout of one command, long enough for a change of leader.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
@@ -76,6 +76,7 @@ async fn stage(
         return Ok(present);
     }
     check_unlocked(&node.meta.state(), volume, key.as_ref())?;
+    check_paths(attacher, volume)?;
     let frontend = match frontend {
         Some(frontend) => frontend,
         None => attacher.kernel_device()?,
@@ -97,6 +98,25 @@ async fn stage(
         }
     }
     describe(attacher, volume).await.ok_or_else(ended)
+}
+
+/// Refuses a target that is known not to reach an in-sync replica. Its first write would take the volume
+/// from the source, where it works.
+fn check_paths(attacher: &Attacher, volume: VolumeId) -> Result<(), Status> {
+    let state = attacher.node.meta.state();
+    let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
+    let broken = attacher.paths.broken.borrow();
+    for replica in record.isr.iter().filter_map(|id| record.replicas.get(id)) {
+        if broken.iter().any(|path| path.node == replica.node.0) {
+            return Err(Status::failed_precondition(ErrorCode::DataPathBroken.tag(format!(
+                "volume {} cannot migrate to node {}, which cannot reach the data port of node {}",
+                record.label(),
+                attacher.node.config.node,
+                replica.node
+            ))));
+        }
+    }
+    Ok(())
 }
 
 /// Serves an inherited device as the target of a migration (R14). Returns the volume's epoch, or `None` if

@@ -63,6 +63,12 @@ async fn resume(attacher: &Arc<Attacher>, mut device: Box<dyn InheritedDevice>) 
             tracing::warn!(node = %node.config.node, %volume, "{message}");
             node.events.local(EventKind::DeviceResumeFailed, Some(volume), None, &message);
             device.remove().await;
+            // After a failover, the volume has a user on another node.
+            if let Some(record) = node.meta.state().volumes.get(&volume)
+                && record.user().is_none_or(|user| user == node.config.node)
+            {
+                attacher.lost_devices.insert(volume, record.epoch, status.message().to_owned());
+            }
             // Release even if no epoch was granted, because the record may still name a previous
             // engine.
             let here = end::tear_down(attacher, volume).await;

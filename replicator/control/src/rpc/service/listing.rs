@@ -119,16 +119,19 @@ fn backup_summary(state: &State) -> api::BackupSummary {
     let now = crate::clock::unix_time().as_millis() as u64;
     let mut summary = api::BackupSummary::default();
     for volume in state.volumes.values().filter(|volume| volume.lifecycle == Lifecycle::Live) {
-        let name = || if volume.claim.is_empty() { &volume.name } else { &volume.claim }.clone();
         let add = |count: &mut u64, names: &mut Vec<String>| {
             *count += 1;
             if names.len() < NAMED_VOLUMES {
-                names.push(name());
+                names.push(volume.label().to_owned());
             }
         };
         let BackupTimes { last_unix_ms, due_unix_ms, .. } = volume.backups.unwrap_or_default();
         if (1..now).contains(&due_unix_ms) {
             add(&mut summary.overdue_count, &mut summary.overdue);
+        }
+        if last_unix_ms == 0 && volume.restore.is_some() {
+            add(&mut summary.restored_count, &mut summary.restored);
+            continue;
         }
         if last_unix_ms == 0 {
             add(&mut summary.missing_count, &mut summary.missing);
@@ -137,7 +140,7 @@ fn backup_summary(state: &State) -> api::BackupSummary {
         if client::backup::is_after(last_unix_ms, now) {
             add(&mut summary.misdated_count, &mut summary.misdated);
         } else if summary.oldest.is_empty() || last_unix_ms < summary.oldest_unix_ms {
-            summary.oldest = name();
+            summary.oldest = volume.label().to_owned();
             summary.oldest_unix_ms = last_unix_ms;
         }
         summary.backed_up_count += 1;

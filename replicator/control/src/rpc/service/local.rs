@@ -77,7 +77,8 @@ impl ControlService {
         let node = &self.0.node;
         let state = node.meta.state();
         let raft = node.meta.raft_status();
-        let (pools, orphans) = statistics::describe_all(&self.0.pools).await;
+        let statistics::Described { pools, orphans, latencies } =
+            statistics::describe_all(&self.0.pools).await;
         let registered = state.nodes.get(&node.config.node).is_some_and(|record| {
             record.status == NodeStatus::Up && record.info() == self.0.pools.node_info()
         });
@@ -95,7 +96,9 @@ impl ControlService {
         };
         let queries = self.0.attacher.volumes().into_iter().map(query);
         for (volume, (attachment, status)) in futures::future::join_all(queries).await {
-            attachments.extend(attachment);
+            let latency = latencies.get(&volume).copied();
+            attachments
+                .extend(attachment.map(|attachment| api::Attachment { latency, ..attachment }));
             tasks.extend(status.iter().flat_map(|status| convert::tasks(volume, status)));
         }
         let leader = raft.leader.unwrap_or_default();
@@ -146,9 +149,12 @@ impl ControlService {
                 Err(error) => error.to_string(),
             },
             log_filesystem: self.0.pools.log_filesystem(),
-            broken_paths: self.0.broken_paths.borrow().clone(),
+            broken_paths: self.0.paths.broken.borrow().clone(),
             notices: node.events.notices(),
             dead_mounts: self.0.attacher.dead_mounts(),
+            lost_devices: self.0.attacher.lost_devices(),
+            links: self.0.paths.links.borrow().clone(),
+            unix_ms: crate::clock::unix_ms(),
         })
     }
 
@@ -164,7 +170,7 @@ impl ControlService {
             name: node.config.name.clone(),
             process_instance: node.process.run.to_string(),
             log_filesystem: self.0.pools.log_filesystem(),
-            broken_paths: self.0.broken_paths.borrow().clone(),
+            broken_paths: self.0.paths.broken.borrow().clone(),
             ..common
         })
     }

@@ -2,7 +2,12 @@
 
 use super::*;
 use crate::testing::{break_path, healthy, report, share, silence, take_down};
+use crate::{Diagnosis, Health};
 use Health::{Degraded, InDanger, Unknown};
+
+fn assess(seen: &Observation) -> Diagnosis {
+    crate::diagnose(seen, &Kubernetes::default())
+}
 
 #[test]
 fn advice_names_only_steps_that_work() {
@@ -18,7 +23,7 @@ fn advice_names_only_steps_that_work() {
         (|s| s.leader_error = Some("no leader".into()), "Start n2", "--force"),
         (|s| s.leader_error = Some("no leader".into()), "Repair the network", "recover"),
         (|s| s.cluster.nodes.truncate(2), "add a node, or lower", "Wait. "),
-        (|s| s.cluster.volumes[0].priority_io = "low".into(), "Wait", "add a node"),
+        (|s| s.cluster.volumes[0].priority_io = "low".into(), "Start n2", "add a node"),
         (
             |s| {
                 let node = "n1".into();
@@ -44,7 +49,7 @@ fn advice_names_only_steps_that_work() {
         let mut seen = healthy();
         take_down(&mut seen, 2);
         damage(&mut seen);
-        let advice: String = assess(&seen).reasons.into_iter().map(|reason| reason.next).collect();
+        let advice: String = assess(&seen).findings.into_iter().map(|reason| reason.next).collect();
         assert!(advice.contains(wanted) && !advice.contains(wrong), "{wanted}: {advice}");
     }
 }
@@ -65,17 +70,17 @@ fn stalled_rebuild_is_reported_with_its_error_instead_of_the_advice_to_wait() {
     seen.cluster.stalled_jobs = vec![job.clone()];
     let text =
         "the rebuild of shop/data-pg-0 on n2 has made no progress for 2 min; last error: bad block";
-    let texts: Vec<_> = assess(&seen).reasons.into_iter().map(|reason| reason.text).collect();
+    let texts: Vec<_> = assess(&seen).findings.into_iter().map(|reason| reason.text).collect();
     assert_eq!(texts, [text]);
     seen.cluster.stalled_jobs = vec![job; 100];
-    assert_eq!(assess(&seen).reasons.len(), MAX_NAMED + 1);
+    assert_eq!(assess(&seen).findings.len(), MAX_NAMED + 1);
 }
 
 #[test]
 fn contained_panic_is_shown_with_its_reason() {
     let mut seen = healthy();
     report(&mut seen, 2).recent_panic = "a pool was closed: Holdfast panicked: overflow".into();
-    let reason = assess(&seen).reasons.remove(0);
+    let reason = assess(&seen).findings.remove(0);
     assert_eq!(reason.condition, Condition::PanicContained);
     assert_eq!(reason.text, "on n2, a pool was closed: Holdfast panicked: overflow");
 }
@@ -88,7 +93,7 @@ fn halt_is_named_as_the_reason_why_no_leader_responds() {
         report(&mut seen, node).suspended = format!("reason {node}");
     }
     report(&mut seen, 2).halted = true;
-    let reason = assess(&seen).reasons.remove(0);
+    let reason = assess(&seen).findings.remove(0);
     assert_eq!(reason.condition, Condition::RaftHalted);
     assert!(reason.text.ends_with("cannot vote: reason 2"), "{}", reason.text);
 }
@@ -122,7 +127,7 @@ fn irreversible_advice_needs_certain_facts() {
     ];
     for (damage, command, doubt) in cases {
         let is_advised = |seen: &Observation| {
-            assess(seen).reasons.iter().any(|reason| reason.next.contains(command))
+            assess(seen).findings.iter().any(|reason| reason.next.contains(command))
         };
         let mut seen = healthy();
         damage(&mut seen);
@@ -141,7 +146,7 @@ fn volume_that_waits_for_its_mover_is_no_interrupted_restore() {
         volume.set_state(VolumeState::Populating);
         volume.importing = true;
         volume.claim = format!("shop/{claim}");
-        let reasons = assess(&seen).reasons;
+        let reasons = assess(&seen).findings;
         let found = reasons.iter().any(|reason| reason.condition == Condition::ImportInterrupted);
         assert_eq!(found, is_interrupted, "{claim}");
     }
@@ -153,7 +158,7 @@ fn full_pool_names_its_contents() {
     report(&mut seen, 3).pools[0].free_bytes = 0;
     let contents = crate::Contents { volumes: 55 << 30, backups: 45 << 30, ..Default::default() };
     seen.pool_contents.insert("p3".into(), contents);
-    let reason = assess(&seen).reasons.remove(0);
+    let reason = assess(&seen).findings.remove(0);
     assert_eq!(
         reason.text,
         "the pool of n3 is full (volumes take 55 GiB, the backups' own snapshots take 45 GiB)"
@@ -163,7 +168,7 @@ fn full_pool_names_its_contents() {
 
 #[test]
 fn worst_reason_sets_the_health_and_names_the_affected_objects() {
-    assert_eq!(assess(&healthy()), Verdict { health: Health::Healthy, reasons: Vec::new() });
+    assert_eq!(assess(&healthy()), Diagnosis { health: Health::Healthy, findings: Vec::new() });
     type Damage = fn(&mut Observation);
     let cases: &[(Damage, Health, &str)] = &[
         (|s| take_down(s, 2), Degraded, "node n2 is down"),
@@ -238,7 +243,7 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         damage(&mut seen);
         let verdict = assess(&seen);
         assert_eq!(verdict.health, *health, "{words}");
-        assert!(verdict.reasons.iter().any(|r| r.text.contains(words)), "{words}: {verdict:?}");
+        assert!(verdict.findings.iter().any(|r| r.text.contains(words)), "{words}: {verdict:?}");
     }
 }
 
@@ -246,7 +251,7 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
 fn snapshots_of_a_deleted_volume_are_assessed_too() {
     let mut seen = healthy();
     seen.cluster.deleted_volumes.append(&mut seen.cluster.volumes);
-    assert_eq!(assess(&seen).reasons, []);
+    assert_eq!(assess(&seen).findings, []);
 
     let deleted = &mut seen.cluster.deleted_volumes[0];
     deleted.replicas.pop();
@@ -256,7 +261,7 @@ fn snapshots_of_a_deleted_volume_are_assessed_too() {
         offset: 4096,
         blocks: 1,
     });
-    let reasons = assess(&seen).reasons;
+    let reasons = assess(&seen).findings;
     let conditions: Vec<Condition> = reasons.iter().map(|reason| reason.condition).collect();
     assert_eq!(conditions, [Condition::BlocksLost, Condition::UnderReplicated]);
     assert!(reasons[0].text.contains("at byte 4096 of snapshot monday"), "{}", reasons[0].text);
@@ -270,7 +275,7 @@ fn pods_are_reported_as_not_moved_only_if_they_could_move() {
         for node in down {
             take_down(&mut seen, *node);
         }
-        let reasons = assess(&seen).reasons;
+        let reasons = assess(&seen).findings;
         let found = reasons.iter().any(|reason| reason.condition == Condition::PodsNotMoved);
         assert_eq!(found, expected, "{down:?}");
     }
@@ -280,12 +285,12 @@ fn pods_are_reported_as_not_moved_only_if_they_could_move() {
 fn down_client_of_a_share_awaits_its_failover() {
     let mut seen = healthy();
     share(&mut seen);
-    assert_eq!(assess(&seen).reasons, []);
+    assert_eq!(assess(&seen).findings, []);
     share(&mut seen).clients[1].down = true;
     seen.cluster.nodes[2].set_state(NodeState::Down);
     let verdict = assess(&seen);
     assert_eq!(verdict.health, Health::Degraded);
-    assert!(verdict.reasons.iter().any(|reason| reason.condition == Condition::PodsNotMoved));
+    assert!(verdict.findings.iter().any(|reason| reason.condition == Condition::PodsNotMoved));
 }
 
 #[test]
@@ -300,7 +305,7 @@ fn blocks_are_not_called_lost_while_a_former_member_may_have_them() {
     away.former_member = true;
     for damage in [recorded, counted_too] {
         damage(&mut seen);
-        let reasons = assess(&seen).reasons;
+        let reasons = assess(&seen).findings;
         assert_eq!(reasons[0].condition, Condition::BlocksUnreadable);
         assert!(reasons[0].next.starts_with("First bring back the replica on n2,"), "{reasons:?}");
         for reason in &reasons {

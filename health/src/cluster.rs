@@ -1,23 +1,22 @@
-//! Derives the overall health of a cluster, and the reasons for it, from an observation.
+//! The findings about nodes, pools, the quorum and volumes.
 
-use crate::condition::{Condition, Health};
+use crate::condition::Condition;
 use crate::contents::NEARLY_FULL_PERCENT;
-use crate::damage;
 use crate::filesystems::of_filesystems;
+use crate::finding::{Finding, MAX_NAMED, abridged};
+use crate::kubernetes::Kubernetes;
 use crate::observation::{Observation, awaiting_failover, in_sync, label};
-use crate::paths::{self, Path};
+use crate::{certificates, damage, installation, paths, roots, speed};
 use client::api::{
     Attachment, GetNodeResponse, Node, NodeState, Pool, PoolMode, PoolState, RaftRole,
     ReplicaStatus, StalledJob, Volume, VolumeState,
 };
-use serde::Serialize;
 use std::collections::BTreeMap;
 use types::ErrorCode;
 
-/// The most volumes that the text of one reason names.
-pub const MAX_NAMED: usize = 3;
 /// Replaces the remedy for a node that is down, where its removal would be refused.
-const BRING_BACK: &str = "Start NODE or its replicator, or put its disk into a new node.";
+const BRING_BACK: &str =
+    "Start NODE or its replicator, repair its network, or put its disk into a new node.";
 /// Replaces the remedy for a missing leader while a quorum is running, where a recovery could split the cluster.
 const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network between them, and check that the disks of \
     their Raft logs respond. They then elect a leader by themselves.";
@@ -26,36 +25,7 @@ const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network betw
 const CHECK_AGAIN: &str = "A node still knows a leader, which may only be slow or unreachable from here. Check again, \
     and use `--timeout` to wait longer.";
 
-/// One problem that lowers the cluster's health.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Reason {
-    /// The severity.
-    pub health: Health,
-    /// Identifies the problem for scripts.
-    pub condition: Condition,
-    /// Describes the problem, naming the affected node or volumes.
-    pub text: String,
-    /// What to do.
-    pub next: String,
-    /// Id of the affected node.
-    pub node: Option<u64>,
-    /// Ids of all affected volumes.
-    pub volumes: Vec<String>,
-}
-
-impl Reason {
-    fn new(condition: Condition, text: String) -> Self {
-        let health = condition.health();
-        let next = condition.cause().next.to_owned();
-        Self { health, condition, text, next, node: None, volumes: Vec::new() }
-    }
-
-    /// It has no `node`, because neither end is known to be at fault.
-    pub(crate) fn of_path(path: &Path<'_>) -> Self {
-        let reason = Self::new(path.condition(), path.text());
-        Self { next: reason.next.replace("NODE", &path.to.name), ..reason }
-    }
-
+impl Finding {
     /// It has no `node`, because the job's source may be at fault as well as its target.
     pub(crate) fn of_stalled_job(job: &StalledJob) -> Self {
         let StalledJob { kind, subject, last_error, .. } = job;
@@ -69,40 +39,40 @@ impl Reason {
         if !last_error.is_empty() {
             text += &format!("; last error: {last_error}");
         }
-        let mut reason = Self::new(Condition::JobStalled, text);
+        let mut finding = Self::new(Condition::JobStalled, text);
         if !job.volume_id.is_empty() {
-            reason.volumes.push(job.volume_id.clone());
+            finding.volumes.push(job.volume_id.clone());
         }
-        reason
+        finding
     }
 
-    /// One reason for all `volumes` that are in `condition`.
+    /// One finding for all `volumes` that are in `condition`.
     fn of_volumes(seen: &Observation, condition: Condition, volumes: Vec<String>) -> Self {
         let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
         let names = abridged(names);
-        let mut reason = Self::new(condition, format!("{}: {names}", condition.cause().symptom));
+        let mut finding = Self::new(condition, format!("{}: {names}", condition.cause().symptom));
         let deleted = seen.cluster.deleted_volumes.iter();
         let deleted: Vec<&str> =
             deleted.filter(|volume| volumes.contains(&volume.volume_id)).map(label).collect();
         if !deleted.is_empty() {
-            reason.text +=
+            finding.text +=
                 &format!("; only snapshots are left of {}", abridged(deleted.into_iter()));
         }
         let known: Vec<&Volume> = volumes.iter().filter_map(|id| seen.volume(id)).collect();
         if condition.is_about_loss() && !known.is_empty() {
-            reason.next = damage::remedy(seen, &known);
+            finding.next = damage::remedy(seen, &known);
             for volume in known.iter().filter(|volume| volume.has_lost_blocks()).take(MAX_NAMED) {
-                reason.text +=
+                finding.text +=
                     &format!("; {} has lost {}", label(volume), damage::describe_losses(volume));
             }
         }
         if volumes.len() == 1 {
-            reason.next = reason.next.replace("VOLUME", &names);
+            finding.next = finding.next.replace("VOLUME", &names);
         }
-        Self { volumes, ..reason }
+        Self { volumes, ..finding }
     }
 
-    pub(crate) fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
+    fn of_blocked_rebuild(volume: &Volume) -> Option<Self> {
         let why = &volume.rebuild_blocked;
         if why.is_empty() {
             return None;
@@ -115,111 +85,127 @@ impl Reason {
     }
 }
 
-/// The health of a cluster, with the reasons for it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Verdict {
-    /// The severity of the worst reason.
-    pub health: Health,
-    /// Worst first; empty if the cluster is healthy.
-    pub reasons: Vec<Reason>,
+/// All findings but those about single claims and pods, [arranged](roots::arrange).
+pub(crate) fn findings(seen: &Observation, kubernetes: &Kubernetes) -> Vec<Finding> {
+    if let Some(finding) = overriding(seen) {
+        return vec![finding];
+    }
+    let mut findings = installation::of_stuck_pods(seen, kubernetes);
+    if findings.is_empty() || seen.is_reachable() {
+        findings.extend(quorum(seen));
+    }
+    findings.extend(installation::findings(seen, kubernetes));
+    findings.extend(certificates::findings(seen));
+    for node in &seen.cluster.nodes {
+        findings.extend(about_node(seen, node));
+    }
+    findings.extend(paths::broken(seen).map(|path| path.finding(seen)));
+    let of_volumes = about_volumes(seen, &findings);
+    findings.extend(of_volumes);
+    roots::arrange(findings)
 }
 
-/// Assesses an observation. The cluster is healthy only if the leader and every node responded, and
-/// none reported a problem.
-#[must_use]
-pub fn assess(seen: &Observation) -> Verdict {
-    if let Some(reason) = overriding(seen) {
-        return Verdict { health: reason.health, reasons: vec![reason] };
+fn about_node(seen: &Observation, node: &Node) -> Vec<Finding> {
+    let mut findings = of_pools(seen, node);
+    findings.extend(speed::of_links(seen, node));
+    findings.extend(lost_devices(seen, node));
+    let found = of_node(seen, node)
+        .into_iter()
+        .chain(missing_data(seen, node))
+        .chain(unmoved_pods(seen, node))
+        .chain(duplicates(seen, node))
+        .chain(recent_panic(seen, node))
+        .chain(of_filesystems(seen, node))
+        .chain(orphans(seen, node));
+    for (condition, text) in found {
+        let mut finding = Finding::new(condition, text);
+        if condition == Condition::NodeDown && !is_removable(seen, node) {
+            finding.next = BRING_BACK.to_owned();
+        }
+        findings.push(finding.on(node));
     }
-    let mut reasons = of_stuck_pods(seen);
-    if reasons.is_empty() || seen.is_reachable() {
-        reasons.extend(quorum(seen));
-    }
-    for (role, refusal) in &seen.refused_pods {
-        let text = format!("no {role} pod can be created: {refusal}");
-        reasons.push(Reason::new(Condition::PodsRefused, text));
-    }
-    for node in &seen.cluster.nodes {
-        reasons.extend(of_pools(seen, node));
-        let found = of_node(seen, node)
-            .into_iter()
-            .chain(unmoved_pods(seen, node))
-            .chain(duplicates(seen, node))
-            .chain(recent_panic(seen, node))
-            .chain(of_filesystems(seen, node));
-        for (condition, text) in found.chain(orphans(seen, node)) {
-            let reason = Reason::new(condition, text);
-            let needed = condition == Condition::NodeDown && !is_removable(seen, node);
-            let next = if needed { BRING_BACK } else { &reason.next }.replace("NODE", &node.name);
-            reasons.push(Reason { next, node: Some(node.node), ..reason });
+    findings
+}
+
+/// The findings about volumes, each with the index of its direct cause in `causes`.
+fn about_volumes(seen: &Observation, causes: &[Finding]) -> Vec<Finding> {
+    let cause_of =
+        |id: &str, condition| roots::cause_of_volume(causes, seen.volume(id)?, condition);
+    let mut findings = of_stalled_jobs(&seen.cluster.stalled_jobs);
+    findings.extend(seen.cluster.volumes.iter().filter_map(Finding::of_blocked_rebuild));
+    for finding in &mut findings {
+        if let [volume] = &finding.volumes[..] {
+            finding.caused_by = cause_of(volume, finding.condition);
         }
     }
-    reasons.extend(paths::broken(seen).map(|path| Reason::of_path(&path)));
-    reasons.extend(seen.cluster.volumes.iter().filter_map(Reason::of_blocked_rebuild));
-    reasons.extend(of_stalled_jobs(&seen.cluster.stalled_jobs));
     for (condition, volumes) in of_volumes(seen) {
-        reasons.push(Reason::of_volumes(seen, condition, volumes));
+        let mut by_cause = BTreeMap::<Option<usize>, Vec<String>>::new();
+        for volume in volumes {
+            by_cause.entry(cause_of(&volume, condition)).or_default().push(volume);
+        }
+        for (caused_by, volumes) in by_cause {
+            findings.push(Finding { caused_by, ..Finding::of_volumes(seen, condition, volumes) });
+        }
     }
-    reasons.sort_by_key(|reason| reason.condition);
-    Verdict { health: reasons.first().map_or(Health::Healthy, |reason| reason.health), reasons }
+    findings
 }
 
-/// A reason for each of the first few jobs, and one for all others.
-fn of_stalled_jobs(jobs: &[StalledJob]) -> Vec<Reason> {
+fn lost_devices(seen: &Observation, node: &Node) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for (id, reason) in seen.report(node.node).into_iter().flat_map(|report| &report.lost_devices) {
+        let name = seen.volume(id).map_or(id.as_str(), label);
+        let text = format!("the device of {name} on {} fails all I/O: {reason}", node.name);
+        let finding = Finding::new(Condition::DeviceLost, text).naming("NODE", &node.name);
+        findings.push(Finding { volumes: vec![id.clone()], ..finding.naming("VOLUME", name) });
+    }
+    findings.sort_by(|one, other| one.text.cmp(&other.text));
+    findings
+}
+
+fn missing_data(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
+    let report = seen.report(node.node).filter(|report| !report.suspended.is_empty())?;
+    let first = report.pools.first()?;
+    let is_closed = |pool: &Pool| pool.bytes == 0 && pool.state() != PoolState::InService;
+    let text = format!("node {} has neither its Raft log nor its pool: {}", node.name, first.error);
+    (!report.halted && report.pools.iter().all(is_closed)).then_some((Condition::DataMissing, text))
+}
+
+/// A finding for each of the first few jobs, and one for all others.
+fn of_stalled_jobs(jobs: &[StalledJob]) -> Vec<Finding> {
     let (first, others) = jobs.split_at(jobs.len().min(MAX_NAMED));
-    let mut reasons: Vec<_> = first.iter().map(Reason::of_stalled_job).collect();
+    let mut findings: Vec<_> = first.iter().map(Finding::of_stalled_job).collect();
     if !others.is_empty() {
         let subjects = abridged(others.iter().map(|job| job.subject.as_str()));
         let text = format!("further jobs make no progress: {subjects}");
-        let volumes = others.iter().flat_map(|job| Reason::of_stalled_job(job).volumes).collect();
-        reasons.push(Reason { volumes, ..Reason::new(Condition::JobStalled, text) });
+        let volumes = others.iter().flat_map(|job| Finding::of_stalled_job(job).volumes).collect();
+        findings.push(Finding { volumes, ..Finding::new(Condition::JobStalled, text) });
     }
-    reasons
-}
-
-/// The first few of `names`, and the number of the others.
-pub(crate) fn abridged<'a>(mut names: impl ExactSizeIterator<Item = &'a str>) -> String {
-    let first = names.by_ref().take(MAX_NAMED).collect::<Vec<_>>().join(", ");
-    match names.len() {
-        0 => first,
-        others => format!("{first} and {others} more"),
-    }
+    findings
 }
 
 /// A problem that makes working nodes look dead, so that any other advice would be wrong.
-fn overriding(seen: &Observation) -> Option<Reason> {
-    let reason =
-        |condition: Condition| Some(Reason::new(condition, condition.cause().symptom.to_owned()));
+fn overriding(seen: &Observation) -> Option<Finding> {
+    let finding =
+        |condition: Condition| Some(Finding::new(condition, condition.cause().symptom.to_owned()));
     let reports = || seen.reports.values().flatten();
     let errors = || seen.reports.values().filter_map(|report| report.as_ref().err());
     if seen.on_removed_node
         || errors().any(|error| ErrorCode::find(error) == Some(ErrorCode::NodeRemoved))
     {
-        return reason(Condition::OnRemovedNode);
+        return finding(Condition::OnRemovedNode);
     }
     if let Some(GetNodeResponse { name, split_from, .. }) =
         reports().find(|report| !report.split_from.is_empty())
     {
         let text =
             format!("split brain: {name} was recovered separately from {}", split_from.join(", "));
-        return Some(Reason::new(Condition::SplitBrain, text));
+        return Some(Finding::new(Condition::SplitBrain, text));
     }
     let locked_out = seen.without_credentials && reports().any(|report| report.tls.is_some());
     if locked_out && errors().next().is_some() {
-        return reason(Condition::NoCredentials);
+        return finding(Condition::NoCredentials);
     }
     None
-}
-
-fn of_stuck_pods(seen: &Observation) -> Vec<Reason> {
-    let condition =
-        if seen.is_reachable() { Condition::PodNotStarted } else { Condition::NotStarted };
-    let reason = |(node, message): &(String, String)| {
-        let known = ErrorCode::find(message).and_then(|_| crate::table::recognise(message));
-        let next = known.unwrap_or(condition.cause()).next.replace("NODE", node);
-        Reason { next, ..Reason::new(condition, message.clone()) }
-    };
-    seen.stuck_pods.iter().map(reason).collect()
 }
 
 /// Whether there is a leader, and every volume can do without `node`. A replica on a node that does
@@ -260,14 +246,19 @@ fn eligible_nodes(seen: &Observation, volume: &Volume) -> usize {
     seen.cluster.nodes.iter().filter(eligible).count()
 }
 
-fn quorum(seen: &Observation) -> Option<Reason> {
+fn quorum(seen: &Observation) -> Option<Finding> {
     if !seen.is_reachable() {
         let error = seen.leader_error.as_deref().unwrap_or("no node responds");
+        if certificates::is_about_validity(error) {
+            let text = format!("the cluster cannot be reached because of a certificate: {error}");
+            let finding = Finding::new(Condition::CertificateInvalid, text);
+            return Some(finding.naming("NODE", "this machine and the nodes"));
+        }
         let condition = match ErrorCode::find(error) {
             Some(ErrorCode::PermissionDenied) => Condition::AccessDenied,
             _ => Condition::Unreachable,
         };
-        return Some(Reason::new(condition, format!("{}: {error}", condition.cause().symptom)));
+        return Some(Finding::new(condition, format!("{}: {error}", condition.cause().symptom)));
     }
     let voters = seen.cluster.nodes.iter().filter(|node| node.raft_role() == RaftRole::Voter);
     let all = voters.clone().count();
@@ -285,31 +276,28 @@ fn quorum(seen: &Observation) -> Option<Reason> {
             );
             let condition =
                 if report.halted { Condition::RaftHalted } else { Condition::RaftLogsLost };
-            return Some(Reason::new(condition, text));
+            return Some(Finding::new(condition, text));
         }
         let responding = voters.filter(|node| seen.report(node.node).is_some()).count();
         let text = format!(
             "no leader responds, so volumes cannot be checked; {responding} of {all} voters respond"
         );
-        let reason = Reason::new(Condition::NoLeader, text);
+        let finding = Finding::new(Condition::NoLeader, text);
         let next = if knows_leader {
             CHECK_AGAIN.to_owned()
         } else if responding > all / 2 {
             REPAIR_NETWORK.to_owned()
         } else {
-            reason.next
+            finding.next
         };
-        return Some(Reason { next, ..reason });
+        return Some(Finding { next, ..finding });
     }
     if all == 2 {
-        return Some(Reason::new(
-            Condition::TwoVoters,
-            "neither of the two voters may go down".into(),
-        ));
+        return Some(Finding::new(Condition::TwoVoters, "neither of the two voters may go down"));
     }
     let up = voters.filter(|node| node.state() == NodeState::Up).count();
     let text = format!("the quorum is at risk: only {up} of {all} voters are up");
-    (up < all && up == all / 2 + 1).then(|| Reason::new(Condition::QuorumAtRisk, text))
+    (up < all && up == all / 2 + 1).then(|| Finding::new(Condition::QuorumAtRisk, text))
 }
 
 fn unmoved_pods(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
@@ -391,27 +379,33 @@ fn duplicates(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
 }
 
 /// Pools are assessed from the node's own report, because a new leader has no figures yet.
-fn of_pools(seen: &Observation, node: &Node) -> Vec<Reason> {
+fn of_pools(seen: &Observation, node: &Node) -> Vec<Finding> {
     let report = seen
         .report(node.node)
         .filter(|report| report.suspended.is_empty() && node.state() != NodeState::Down);
     let pools = report.map_or(&[][..], |report| &report.pools);
-    let mut reasons = Vec::new();
+    let mut findings = Vec::new();
     for pool in pools {
-        let Some((condition, text)) = of_pool(&pool.label(&node.name, pools), pool) else {
-            continue;
-        };
-        let mut reason = Reason { node: Some(node.node), ..Reason::new(condition, text) };
+        let name = pool.label(&node.name, pools);
+        let is_open = matches!(pool.state(), PoolState::InService | PoolState::Unreliable);
+        let slow = speed::of_disk(seen, node, pool, &name).filter(|_| is_open);
+        findings.extend(slow.map(|finding| about_pool(finding, node, pool)));
+        let Some((condition, text)) = of_pool(&name, pool) else { continue };
+        let mut finding = Finding::new(condition, text);
         if matches!(condition, Condition::PoolFull | Condition::PoolNearlyFull)
             && let Some(contents) = seen.pool_contents.get(&pool.pool_id)
         {
-            reason.text += &format!(" ({})", contents.describe());
-            reason.next = contents.advice(pool);
+            finding.text += &format!(" ({})", contents.describe());
+            finding.next = contents.advice(pool);
         }
-        reason.next = reason.next.replace("NODE", &node.name);
-        reasons.push(reason);
+        findings.push(about_pool(finding, node, pool));
     }
-    reasons
+    findings
+}
+
+fn about_pool(finding: Finding, node: &Node, pool: &Pool) -> Finding {
+    let path = if pool.found_at.is_empty() { &pool.path } else { &pool.found_at };
+    Finding { pool: Some(pool.pool_id.clone()), ..finding.on(node).naming("PATH", path) }
 }
 
 fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {
@@ -425,6 +419,9 @@ fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {
             (Condition::PoolNearlyFull, format!("the pool of {name} is {used}% full"))
         }
         PoolState::InService => return None,
+        _ if !pool.found_at.is_empty() => {
+            (Condition::PoolMoved, format!("the pool of {name} is now at {}", pool.found_at))
+        }
         PoolState::Blank | PoolState::Foreign | PoolState::Failing if pool.pool_id.is_empty() => {
             (Condition::DiskRefused, format!("the disk of {name} is not used: {error}"))
         }
@@ -555,6 +552,7 @@ fn of_volume(seen: &Observation, volume: &Volume) -> Option<Condition> {
 /// Ignores whether the attachment has failed. A failed one may be left over from a completed
 /// failover, which only the leader knows.
 fn of_attachment(seen: &Observation, attachment: &Attachment) -> Option<Condition> {
+    let is_in_use = !attachment.failed && !attachment.migrated_away;
     if attachment.unrepairable_blocks > 0 {
         let volume = seen.volume(&attachment.volume_id);
         Some(volume.map_or(Condition::BlocksLost, damage::loss_condition))
@@ -564,6 +562,8 @@ fn of_attachment(seen: &Observation, attachment: &Attachment) -> Option<Conditio
         Some(Condition::WritesBlocked)
     } else if !attachment.paused.is_empty() {
         Some(Condition::ReplicasNotResponding)
+    } else if is_in_use && attachment.size_bytes < attachment.volume_bytes {
+        Some(Condition::DeviceNotExpanded)
     } else {
         None
     }

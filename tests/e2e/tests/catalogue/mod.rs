@@ -32,21 +32,25 @@ const BLOCKS: u64 = 64;
 const DAMAGED_BLOCK: u64 = BLOCKS - 1;
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn status_names_each_cause_1() -> Result<()> {
     play_part(0).await
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn status_names_each_cause_2() -> Result<()> {
     play_part(1).await
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn status_names_each_cause_3() -> Result<()> {
     play_part(2).await
 }
 
 #[tokio::test]
+#[ignore = "only in `make prove`"]
 async fn status_names_each_cause_4() -> Result<()> {
     play_part(3).await
 }
@@ -143,17 +147,17 @@ impl Cluster {
         let start = Instant::now();
         loop {
             let first = self.first_finding()?;
-            if first["condition"] == condition {
+            let says =
+                |field: &str, part| first[field].as_str().is_some_and(|text| text.contains(part));
+            if first["condition"] == condition && says("text", evidence) && says("next", advice) {
                 println!("{fault}: {:.0?}: {}", start.elapsed(), first["text"]);
-                let says = |field: &str, part| {
-                    first[field].as_str().is_some_and(|text| text.contains(part))
-                };
-                ensure!(says("text", evidence) && says("next", advice), "status says {first}");
                 return Ok(());
             }
             // The limit allows for a slow machine.
             if start.elapsed() > 3 * GOAL {
-                bail!("expected {condition}, but status says {first}");
+                bail!(
+                    "expected {condition} with {evidence:?} and {advice:?}, but status says {first}"
+                );
             }
             sleep(POLL_INTERVAL).await;
         }

@@ -308,10 +308,11 @@ async fn last_disk_is_found_after_the_names_have_shifted() {
     let stick = blank(&lab, "stick");
     run("mkfs.ext4", &["-q", &stick]).unwrap();
     let shifted = name_in_order(&lab, &[&stick, &disks[0], &disks[1]]);
-    reconfigure(&lab, 2, |_| {}).await;
+    reconfigure(&lab, 2, |paths| *paths = shifted[..2].to_vec()).await;
     let step = format!("pool add n2 {}", shifted[2].display());
     let status = status_says(&lab, &step).await;
-    assert!(status.lines().nth(2).unwrap().contains(&step), "{status}");
+    let first_step = status.lines().find(|line| line.contains("next:")).unwrap();
+    assert!(first_step.contains(&step), "{status}");
 
     cli(&lab, &step).unwrap();
     reconfigure(&lab, 2, |paths| *paths = shifted[1..].to_vec()).await;

@@ -11,8 +11,7 @@ use client::api::{Attachment, BlockUse, ByteSpan, LocateLossResponse, LostPlace}
 use core::ops::Range;
 use core::time::Duration;
 use hostio::block_map::{self, Owner};
-use hostio::superblock::trim;
-use nix::unistd::syncfs;
+use hostio::superblock::{finish_deletions, trim};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
@@ -54,7 +53,7 @@ impl NodeService {
         let point = point.to_owned();
         let work = move || {
             let root = File::open(&point).map_err(Error::io("open", &point))?;
-            syncfs(&root).map_err(Error::system("syncfs", &point))?;
+            finish_deletions(&root).map_err(Error::io("syncfs", &point))?;
             discard_free(&root, &spans).map_err(Error::io("trim", &point))
         };
         if let Err(error) = self.bounded.run("trim", WORK_TIMEOUT, work).await {
@@ -73,9 +72,8 @@ impl NodeService {
         }
         let deadline = Instant::now() + SEARCH_TIMEOUT;
         let work = move |root: &File| {
-            // The blocks of a deleted file are free only once the deletion is committed. A filesystem
-            // that can no longer write can still name its files.
-            let _ = syncfs(root);
+            // A filesystem that can no longer write can still name its files.
+            let _ = finish_deletions(root);
             let located = locate(root, &spans, deadline)?;
             let _ = discard_free(root, &spans);
             Ok(located)

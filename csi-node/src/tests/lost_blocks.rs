@@ -10,7 +10,6 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, symlink};
 use std::path::Path;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
 
 const BLOCK: usize = 4096;
 /// Ends a test that hangs.
@@ -68,15 +67,6 @@ impl Staged {
         located.await.unwrap().places
     }
 
-    /// XFS frees the blocks of a deleted file in the background.
-    async fn wait_until_free(&self, offset: u64) {
-        let begun = Instant::now();
-        while self.locate(&[offset]).await[0].block_use() != BlockUse::Free {
-            assert!(begun.elapsed() < TIMEOUT);
-            sleep(Duration::from_millis(50)).await;
-        }
-    }
-
     fn report_lost(&self, offsets: &[u64]) {
         let lost =
             offsets.iter().map(|&offset| LostBlocks { offset, blocks: 1, ..Default::default() });
@@ -116,7 +106,7 @@ async fn block_is_traced_to_its_file_or_to_metadata_or_free_space() {
         fs::remove_file(stage.join(name)).unwrap();
         assert_eq!(staged.locate(&[offset]).await[0].block_use(), BlockUse::Unnamed, "{fs_type}");
         drop(open);
-        staged.wait_until_free(offset).await;
+        assert_eq!(staged.locate(&[offset]).await[0].block_use(), BlockUse::Free, "{fs_type}");
         staged.node.unstage(&staged.volume).await.unwrap();
     }
 }

@@ -72,6 +72,8 @@ mod raw {
     nix::ioctl_read_bad!(blksszget, nix::request_code_none!(0x12, 104), c_int);
     nix::ioctl_write_int_bad!(fithaw, nix::request_code_readwrite!(b'X', 120, size_of::<c_int>()));
     nix::ioctl_readwrite!(fitrim, b'X', 121, TrimRange);
+    // xfs/xfs_fs.h
+    nix::ioctl_read!(xfs_free_eofblocks, b'X', 58, [u32; 32]);
     // linux/loop.h
     nix::ioctl_none_bad!(loop_clr_fd, 0x4C01);
     nix::ioctl_read_bad!(loop_get_status64, 0x4C05, LoopInfo);
@@ -104,6 +106,16 @@ pub(crate) fn trim(file: &File, start: u64, len: u64, min_len: u64) -> io::Resul
     // SAFETY: FITRIM reads and writes one fstrim_range, whose layout TrimRange has, and keeps no pointer to it.
     unsafe { raw::fitrim(file.as_raw_fd(), &raw mut range) }?;
     Ok(range.len)
+}
+
+/// XFS_IOC_FREE_EOFBLOCKS, without filters. ENOTTY if `file` is on another filesystem.
+pub(crate) fn xfs_free_eofblocks(file: &File) -> io::Result<()> {
+    // An xfs_fs_eofblocks, whose first field is its version.
+    let mut request = [0; 32];
+    request[0] = 1;
+    // SAFETY: the call reads 128 bytes, which `request` has, and keeps no pointer to them.
+    unsafe { raw::xfs_free_eofblocks(file.as_raw_fd(), &raw mut request) }?;
+    Ok(())
 }
 
 /// LOOP_CTL_GET_FREE: the number of a free loop device, created if necessary.

@@ -92,6 +92,17 @@ pub fn trim(root: &File, start: u64, len: u64, min_len: u64) -> std::io::Result<
     ioctl::trim(root, start, len, min_len)
 }
 
+/// Waits until the blocks of the files that were deleted from the filesystem of `root` are free.
+///
+/// # Errors
+/// EIO if the deletions could not be committed.
+pub fn finish_deletions(root: &File) -> std::io::Result<()> {
+    // XFS frees them in the background, for which this call waits and `syncfs` does not. Other
+    // filesystems refuse it.
+    let _ = ioctl::xfs_free_eofblocks(root);
+    Ok(nix::unistd::syncfs(root)?)
+}
+
 /// Mounts `device` without attaching the mount anywhere, and opens its root. The kernel reuses the
 /// device's existing superblock.
 fn mount(device: &Path, fs_type: &str, read_only: bool) -> Result<File, Errno> {

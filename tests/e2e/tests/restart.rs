@@ -8,6 +8,7 @@ use nix::sys::signal::Signal;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
@@ -25,12 +26,13 @@ async fn attached(lab: &TestLab, name: &str) -> (String, PathBuf) {
     (id, PathBuf::from(device))
 }
 
-/// Creates and attaches a volume with one replica.
+/// Creates and attaches a volume with one replica, on node 1.
 async fn attached_alone(client: &client::Client, name: &str) -> (String, PathBuf) {
     let request = client::api::CreateVolumeRequest {
         name: name.into(),
         size_bytes: SIZE,
         repl: 1,
+        preferred_nodes: vec![1],
         ..Default::default()
     };
     let id = client.create_volume(request).await.unwrap().volume_id;
@@ -450,7 +452,7 @@ async fn a_device_that_fails_while_its_daemon_exits_is_not_served_again() {
 #[tokio::test(flavor = "multi_thread")]
 async fn status_names_a_device_that_could_not_be_resumed() {
     let lab = e2e::lab_with_disks(None).await.unwrap();
-    let client = lab.local_client(1).unwrap();
+    let client = lab.client(1).unwrap();
     let (id, device) = attached_alone(&client, "db").await;
     let stamper = writing(&device, Stamped::default()).await;
     lab.signal(1, REPLICATOR, Signal::SIGKILL, Some(TIMEOUT)).unwrap();
@@ -464,7 +466,11 @@ async fn status_names_a_device_that_could_not_be_resumed() {
 
     lab.set_disk(1, lab::disk::Mode::Healthy).unwrap();
     e2e::in_sync(&lab, 1, &id).await.unwrap();
-    assert!(e2e::holdfast(&lab, &["status"]).is_err(), "the status is healthy");
+    let mut status = Command::new(lab.programs.join(lab::daemons::HOLDFAST));
+    status.arg("status").envs(lab.variables());
+    let is_named =
+        async || Ok(String::from_utf8(status.output()?.stdout)?.contains("on n1 fails all I/O"));
+    eventually("status names the device", is_named).await.unwrap();
     let attached = async || Ok(client.attach_volume(&id, "").await.is_ok());
     eventually("the volume is attached again", attached).await.unwrap();
     stamped.check_flushed(client.get_attachment(&id).await.unwrap().device.as_ref()).unwrap();

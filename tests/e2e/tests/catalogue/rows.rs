@@ -35,7 +35,7 @@ pub fn expected(fault: FaultKind) -> Expected {
         | FaultKind::Freeze
         | FaultKind::FreezeAll => cause("NodeDown", "n2", "Start n2 or its replicator"),
         FaultKind::Cut(Cut::Port(DATA_PORT)) => cause("DataPathBroken", "n2", "allow TCP"),
-        FaultKind::Cut(_) => cause("NodeDown", "n2", "repair its network"),
+        FaultKind::Cut(_) => cause("NodePartitioned", "n2", "Repair the network"),
         FaultKind::Switch(Switch::Off | Switch::Silent) => {
             cause("NoLeader", "3 of 3 voters respond", "Repair the network")
         }

@@ -1,12 +1,14 @@
 //! `holdfast why`: prints the root cause of a problem and the next step.
 
+use crate::connection::kubectl::{Forbidden, Kubectl};
+use crate::connection::own_pods;
 use crate::connection::target::TargetOptions;
-use crate::gather::{Depth, Origin, Source};
+use crate::gather::{Depth, Origin, Source, objects};
 use crate::lost_files;
 use crate::output::Output;
 use anyhow::Result;
 use client::api::Volume;
-use health::why::{Answer, Explanation};
+use health::why::{Answer, Explanation, namespace_in, why_as_tenant};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct WhyArguments {
@@ -24,7 +26,12 @@ pub struct WhyArguments {
 
 /// Prints the diagnosis. Fails if the name matches no object, or several.
 pub async fn why(options: &TargetOptions, arguments: WhyArguments, output: Output) -> Result<()> {
-    let mut source = Source::new(options, arguments.origin).await?;
+    let mut source = Source::new(options, arguments.origin.clone()).await?;
+    if let Source::Kubectl(kubectl, ..) = &source
+        && own_pods::namespace(kubectl).await.is_err_and(|error| error.is::<Forbidden>())
+    {
+        return show(as_tenant(kubectl, &arguments).await?, Vec::new(), output);
+    }
     let mut missing = Vec::new();
     // Kubernetes is read first, so that every claim seen as bound already has its volume in Raft.
     let kubernetes = source.kubernetes(arguments.namespace.as_deref(), &mut missing).await?;
@@ -38,6 +45,22 @@ pub async fn why(options: &TargetOptions, arguments: WhyArguments, output: Outpu
         Some(volume) => files_of(&source, volume).await,
         None => Vec::new(),
     };
+    show(answer, files, output)
+}
+
+/// Answers a user who has none of Holdfast's roles.
+async fn as_tenant(kubectl: &Kubectl, arguments: &WhyArguments) -> Result<Answer> {
+    let named = arguments.namespace.as_deref().or_else(|| namespace_in(&arguments.name));
+    let namespace = match named {
+        Some(namespace) => namespace.to_owned(),
+        None => kubectl.default_namespace()?,
+    };
+    let kubernetes = objects::of_tenant(kubectl, &namespace).await?;
+    eprintln!("You may not query the cluster, so this answer is from the Events in {namespace}.");
+    Ok(why_as_tenant(&kubernetes, &arguments.name)?)
+}
+
+fn show(answer: Answer, files: Vec<String>, output: Output) -> Result<()> {
     if output.json {
         let mut json = serde_json::to_value(&answer)?;
         if !files.is_empty() {

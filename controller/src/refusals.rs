@@ -3,7 +3,6 @@
 
 use core::time::Duration;
 use k8s::{CallError, PodRole, Published, Refusals};
-use metrics::RefusedPods;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -48,15 +47,4 @@ async fn refused_roles(
         }
     }
     Ok(refused)
-}
-
-/// Publishes, for the metrics, whether each role is refused. Nothing is known while Kubernetes does not answer.
-pub async fn follow(refusals: Refusals, known: watch::Sender<RefusedPods>) {
-    loop {
-        known.send_replace(match refusals.read().await {
-            Ok(refused) => PodRole::ALL.map(|role| (role.name(), refused.contains(&role))).into(),
-            Err(_) => RefusedPods::new(),
-        });
-        sleep(CHECK_INTERVAL).await;
-    }
 }

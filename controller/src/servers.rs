@@ -2,7 +2,6 @@
 //! Kubernetes its certificate may only read.
 
 use crate::process::{CERTIFICATES, Switch, supervise};
-use crate::refusals;
 use crate::web_server::WebServer;
 use anyhow::{Context as _, Result};
 use clap::ValueEnum;
@@ -12,8 +11,9 @@ use core::net::SocketAddr;
 use csi_common::{
     Identity, LeaderReachable, PluginError, follow_credentials, follow_members, read_config,
 };
-use k8s::{Kubernetes, Published, Refusals};
-use metrics::{Access, RefusedPods};
+use k8s::{Kubernetes, Published};
+use metrics::Access;
+use monitor::{Installation, Monitor};
 use proto::csi::identity_server::IdentityServer;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
@@ -31,7 +31,8 @@ pub struct Arguments {
 }
 
 csi_common::controller_settings! { Settings {
-    /// Holdfast's namespace, whose CA issues a read-only certificate in place of --credentials.
+    /// Holdfast's namespace on Kubernetes, whose CA issues a read-only certificate in place of
+    /// --credentials. Findings then also become Events. Requires --node-name.
     #[arg(long)]
     namespace: String,
     /// Name of this node, for Events.
@@ -45,7 +46,7 @@ csi_common::controller_settings! { Settings {
     #[arg(long, value_name = "https|http")]
     metrics_scheme: Scheme,
     /// Serve the admission webhook that places pods near their volumes on this address, such as
-    /// `[::]:7430`. Requires --namespace and --node-name.
+    /// `[::]:7430`. Requires --namespace.
     #[arg(long, value_name = "IP:PORT")]
     placement: SocketAddr,
     /// With --placement, make the drain of a node wait while the cluster needs it [default: off]
@@ -99,27 +100,44 @@ impl Arguments {
 /// Starts the servers, and returns their client of the cluster.
 async fn start(settings: Settings) -> Result<Client> {
     let replicators = settings.replicators.as_ref().context("--replicators is missing")?;
-    let (publisher, refused) = watch::channel(RefusedPods::new());
-    let credentials = match &settings.namespace {
+    let kubernetes = match &settings.namespace {
         Some(namespace) => {
-            let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
-            tokio::spawn(refusals::follow(
-                Refusals::new(kubernetes.clone(), namespace.clone()),
-                publisher,
-            ));
+            Some((Kubernetes::new(settings.kubeconfig.as_deref()).await?, namespace))
+        }
+        None => None,
+    };
+    let credentials = match &kubernetes {
+        Some((kubernetes, namespace)) => {
             let path = Path::new(CERTIFICATES).join("web.pem");
-            Some(ca::keep_renewed(&kubernetes, namespace, Subject::Web, &path))
+            Some(ca::keep_renewed(kubernetes, namespace, Subject::Web, &path))
         }
         None => follow_credentials(settings.credentials.as_deref())?,
     };
     let client = Client::new(replicators).context("--replicators")?.with_credentials(credentials);
     tokio::spawn(follow_members(client.clone()));
+    let installation = match kubernetes {
+        Some((kubernetes, namespace)) => {
+            let node = settings.node_name.clone().context("--namespace needs --node-name")?;
+            let (publisher, published) = watch::channel(Published { kubernetes, view: None });
+            supervise("view", failover::follow(client.clone(), node.clone(), publisher));
+            Some(Installation { published, namespace: namespace.clone(), node })
+        }
+        None => None,
+    };
     if let Some(address) = settings.placement {
-        serve_webhooks(address, &settings, &client).await?;
+        let installation = installation.as_ref().context("--placement needs --namespace")?;
+        serve_webhooks(
+            address,
+            settings.drain_protection.unwrap_or_default(),
+            installation,
+            &client,
+        );
     }
+    let monitor = Monitor::default();
+    supervise("diagnosis", monitor.clone().run(client.clone(), installation));
     if let Some(address) = settings.metrics {
-        serve_metrics(address, settings.metrics_scheme.unwrap_or_default(), &client, refused)
-            .await?;
+        let scheme = settings.metrics_scheme.unwrap_or_default();
+        serve_metrics(address, scheme, &client, monitor.clone()).await?;
     }
     let web_server = WebServer {
         plain: settings.web,
@@ -129,22 +147,22 @@ async fn start(settings: Settings) -> Result<Client> {
         token: settings.web_token,
         kubeconfig: settings.kubeconfig,
     };
-    web_server.start(&client).await?;
+    web_server.start(&client, monitor).await?;
     Ok(client)
 }
 
-async fn serve_webhooks(address: SocketAddr, settings: &Settings, client: &Client) -> Result<()> {
-    let namespace = settings.namespace.clone().context("--placement needs --namespace")?;
-    let here = settings.node_name.clone().context("--placement needs --node-name")?;
-    let kubernetes = Kubernetes::new(settings.kubeconfig.as_deref()).await?;
-    let (publisher, seen) = watch::channel(Published { kubernetes, view: None });
-    supervise("view", failover::follow(client.clone(), here.clone(), publisher));
-
-    let placement = Placement::new(seen.clone(), here);
+fn serve_webhooks(
+    address: SocketAddr,
+    drain_protection: Switch,
+    installation: &Installation,
+    client: &Client,
+) {
+    let Installation { published, namespace, node } = installation;
+    let placement = Placement::new(published.clone(), node.clone());
     tokio::spawn(placement.clone().warn_about_new_pods());
     let service_name = format!("holdfast-placement.{namespace}.svc");
-    let drains = match settings.drain_protection.unwrap_or_default() {
-        Switch::On => Some(Drains::new(seen, client.clone(), namespace)),
+    let drains = match drain_protection {
+        Switch::On => Some(Drains::new(published.clone(), client.clone(), namespace.clone())),
         Switch::Off => None,
     };
     supervise("webhook", async move {
@@ -152,14 +170,13 @@ async fn serve_webhooks(address: SocketAddr, settings: &Settings, client: &Clien
             tracing::error!(?error, "cannot start the admission webhooks");
         }
     });
-    Ok(())
 }
 
 async fn serve_metrics(
     address: SocketAddr,
     scheme: Scheme,
     client: &Client,
-    refused: watch::Receiver<RefusedPods>,
+    monitor: Monitor,
 ) -> Result<()> {
     let missing = "--metrics needs --credentials, --namespace or --metrics-scheme http";
     let access = match scheme {
@@ -167,6 +184,6 @@ async fn serve_metrics(
         Scheme::Http => Access::Open,
     };
     let listener = metrics::bind(address).await.context("--metrics")?;
-    tokio::spawn(metrics::serve(listener, access, client.clone(), refused));
+    tokio::spawn(metrics::serve(listener, access, client.clone(), monitor));
     Ok(())
 }

@@ -4,6 +4,7 @@ use anyhow::{Context as _, Result};
 use client::Client;
 use core::net::SocketAddr;
 use k8s::Kubernetes;
+use monitor::Monitor;
 use std::path::PathBuf;
 use std::sync::Arc;
 use web::{Listener, Login, Site};
@@ -30,7 +31,7 @@ impl WebServer {
     ///
     /// # Errors
     /// The error names the flag that is missing or invalid.
-    pub async fn start(self, cluster: &Client) -> Result<()> {
+    pub async fn start(self, cluster: &Client, monitor: Monitor) -> Result<()> {
         let mut listeners = Vec::new();
         if let Some(address) = self.plain {
             listeners.push(Listener::bind(address, None).await.context("--web")?);
@@ -54,7 +55,7 @@ impl WebServer {
                 )
             }
         };
-        let site = Site::start(cluster.clone(), login);
+        let site = Site::start(cluster.clone(), monitor, login);
         for listener in listeners {
             tokio::spawn(listener.serve(Arc::clone(&site)));
         }

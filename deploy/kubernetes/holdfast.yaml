@@ -652,11 +652,18 @@ spec:
             required:
             - target
             type: object
+          status:
+            description: The backups that the namespace of a BackupSource has in its
+              target, for display.
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
         required:
         - spec
         type: object
     served: true
     storage: true
+    subresources:
+      status: {}
 ---
 # Source: holdfast/templates/80-backups.yaml
 apiVersion: apiextensions.k8s.io/v1
@@ -973,6 +980,9 @@ rules:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
+# The diagnosis also reads these.
+- {apiGroups: [""], resources: [persistentvolumeclaims, events], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, backuplistings, backuprestores], verbs: [list]}
 # The API server authenticates and authorizes the users of the web UI.
 - {apiGroups: [authentication.k8s.io], resources: [tokenreviews], verbs: [create]}
@@ -1013,7 +1023,7 @@ metadata:
 rules:
 - {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get, list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
-- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status, backupsources/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
 - {apiGroups: [""], resources: [namespaces], verbs: [get]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, watch]}

@@ -3,6 +3,7 @@
 use crate::kubernetes::{DRIVER, csi_source};
 use client::api::{GetClusterResponse, Volume, VolumeState};
 use k8s_openapi::api::core::v1::{NodeSelectorRequirement, PersistentVolume};
+use std::collections::BTreeSet;
 
 /// The topology key with which a PersistentVolume is pinned to nodes.
 pub const TOPOLOGY_NODE: &str = "holdfast.dev/node";
@@ -51,4 +52,16 @@ pub fn usable<'o>(
     cluster: &GetClusterResponse,
 ) -> impl Iterator<Item = &'o str> {
     objects.iter().filter(|object| !is_stranded(object, cluster)).filter_map(handle)
+}
+
+/// Those of `volumes` that once had a PersistentVolume, and that pods can use through none of `objects`.
+#[must_use]
+pub fn unbound(
+    volumes: &[Volume],
+    objects: &[PersistentVolume],
+    cluster: &GetClusterResponse,
+) -> Vec<Volume> {
+    let usable: BTreeSet<&str> = usable(objects, cluster).collect();
+    let bound_once = volumes.iter().filter(|volume| is_live(volume) && !volume.binding.is_empty());
+    bound_once.filter(|volume| !usable.contains(volume.volume_id.as_str())).cloned().collect()
 }

@@ -31,6 +31,21 @@ impl Diagnosis {
         self.findings.iter().enumerate().filter(|(_, finding)| finding.caused_by.is_none())
     }
 
+    /// The worst finding about each volume, by the volume's id.
+    #[must_use]
+    pub fn worst_by_volume(&self) -> BTreeMap<&str, &Finding> {
+        let mut worst = BTreeMap::new();
+        for finding in &self.findings {
+            for id in &finding.volumes {
+                let known = worst.entry(id.as_str()).or_insert(finding);
+                if finding.condition < known.condition {
+                    *known = finding;
+                }
+            }
+        }
+        worst
+    }
+
     /// The severity of a root cause together with its consequences.
     #[must_use]
     pub fn harm(&self, root: usize) -> Health {

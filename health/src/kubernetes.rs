@@ -1,8 +1,10 @@
 //! Reads the Kubernetes objects, Events and container logs that `why` needs.
 
+mod allow_list;
 mod fields;
 mod object;
 
+pub use allow_list::reduce;
 pub use fields::{
     CLASS_ANNOTATION, bound_claim, claim_ref, claims, class_name, container_statuses, csi_source,
     has_terminated, is_control_plane, is_fenced, is_ready, node_name, parameter, pod_condition,
@@ -29,6 +31,9 @@ pub const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 pub const MANAGER_LABEL: &str = "app.kubernetes.io/managed-by";
 /// The annotation of a claim that names the node for which its volume is to be created.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// The reporting controller of the Events that announce findings.
+pub const DIAGNOSIS_REPORTER: &str = "holdfast.dev/diagnosis";
 
 /// Objects and container logs. Empty without Kubernetes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -79,13 +84,14 @@ impl Kubernetes {
     }
 
     /// The Warning Events about this object, newest first. They are matched by UID, which excludes
-    /// earlier objects of the same name.
+    /// earlier objects of the same name. Those that repeat a diagnosis are no evidence for the next.
     #[must_use]
     pub fn warnings(&self, object: &impl Resource) -> Vec<String> {
         let mut events: Vec<&Event> = self.all().collect();
         events.retain(|event| {
             event.type_.as_deref() == Some("Warning")
                 && event.involved_object.uid == object.meta().uid
+                && !is_from_diagnosis(event)
         });
         events.sort_by_key(|event| last_seen(event));
         let mut warnings = Vec::new();
@@ -95,6 +101,10 @@ impl Kubernetes {
         }
         warnings
     }
+}
+
+pub(crate) fn is_from_diagnosis(event: &Event) -> bool {
+    event.reporting_component.as_deref() == Some(DIAGNOSIS_REPORTER)
 }
 
 /// When an Event last occurred. The old and the new Events API record that in different fields.

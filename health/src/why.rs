@@ -9,12 +9,14 @@ mod failover;
 mod losses;
 mod pending;
 mod stuck;
+mod tenant;
 #[cfg(test)]
 mod tests;
 mod warnings;
 
 pub use stuck::has_waiting_objects;
 pub(crate) use stuck::stuck_objects;
+pub use tenant::{namespace_in, why_as_tenant};
 
 use crate::binding::handle;
 use crate::cause::Cause;
@@ -46,6 +48,9 @@ pub enum Error {
         visible only through a kubeconfig, not through endpoints"
     )]
     Unknown(String),
+    /// No object that a tenant can see has this name.
+    #[error("{0:?} is not a pod or a claim of the namespace, or a known error; pass --namespace")]
+    NotInNamespace(String),
     /// Several objects have this name. Holds an unambiguous name for each.
     #[error("the name is ambiguous; use one of: {}", .0.join(", "))]
     Ambiguous(Vec<String>),
@@ -118,21 +123,56 @@ impl Explanation {
 /// If no object has this name, or several do.
 pub fn why(seen: &Observation, kubernetes: &Kubernetes, name: &str) -> Result<Answer, Error> {
     let case = Case { seen, kubernetes, findings: &cluster::findings(seen, kubernetes) };
-    let mut found = case.answers(name);
+    if let Some(answer) = only_answer(case.answers(name))?.or_else(|| known_problem(name)) {
+        return Ok(answer);
+    }
+    let finding = case.unverified().ok_or_else(|| Error::Unknown(name.to_owned()))?;
+    Ok(Answer { subject: format!("{name} cannot be looked up"), finding: Some(finding) })
+}
+
+/// Each answer comes with an unambiguous name for its object.
+fn only_answer(mut found: Vec<(String, Answer)>) -> Result<Option<Answer>, Error> {
     if found.len() > 1 {
         return Err(Error::Ambiguous(found.into_iter().map(|(name, _)| name).collect()));
     }
-    if let Some((_, answer)) = found.pop() {
-        return Ok(answer);
+    Ok(found.pop().map(|(_, answer)| answer))
+}
+
+/// Explains an error code, or the text of an error.
+fn known_problem(text: &str) -> Option<Answer> {
+    let code = ErrorCode::from_name(text);
+    let row = recognise(&code.map_or_else(|| text.to_owned(), |code| code.to_string()))?;
+    let finding = Some(Explanation::new(row, row.symptom));
+    Some(Answer { subject: "known problem".to_owned(), finding })
+}
+
+/// The parts of `[KIND/][NAMESPACE/]NAME`.
+struct Query<'a> {
+    kind: Option<&'a str>,
+    /// With the namespace, if there is one.
+    name: &'a str,
+}
+
+impl<'a> Query<'a> {
+    fn parse(text: &'a str) -> Self {
+        let (kind, name) = match text.split_once('/') {
+            Some(("pvc", name)) => (Some("claim"), name),
+            Some(("pv", name)) => (Some("volume"), name),
+            Some((kind @ ("pod" | "claim" | "volume" | "node"), name)) => (Some(kind), name),
+            Some((kind, name)) if Case::BACKUP_KINDS.contains(&kind) => (Some(kind), name),
+            _ => (None, text),
+        };
+        Self { kind, name }
     }
-    let message =
-        ErrorCode::from_name(name).map_or_else(|| name.to_owned(), |code| code.to_string());
-    let (subject, finding) = match (recognise(&message), case.unverified()) {
-        (Some(row), _) => ("known problem".to_owned(), Explanation::new(row, row.symptom)),
-        (None, Some(finding)) => (format!("{name} cannot be looked up"), finding),
-        (None, None) => return Err(Error::Unknown(name.to_owned())),
-    };
-    Ok(Answer { subject, finding: Some(finding) })
+
+    fn allows(&self, kind: &str) -> bool {
+        self.kind.is_none_or(|requested| requested == kind)
+    }
+
+    fn matches(&self, full_name: &str) -> bool {
+        let name = self.name;
+        !name.is_empty() && (full_name == name || full_name.rsplit('/').next() == Some(name))
+    }
 }
 
 struct Case<'a> {
@@ -144,59 +184,52 @@ struct Case<'a> {
 impl Case<'_> {
     /// Diagnoses every object that `name` matches, and pairs each answer with an unambiguous name.
     fn answers(&self, name: &str) -> Vec<(String, Answer)> {
-        let (kind, name) = match name.split_once('/') {
-            Some(("pvc", name)) => (Some("claim"), name),
-            Some(("pv", name)) => (Some("volume"), name),
-            Some((kind @ ("pod" | "claim" | "volume" | "node"), name)) => (Some(kind), name),
-            Some((kind, name)) if Self::BACKUP_KINDS.contains(&kind) => (Some(kind), name),
-            _ => (None, name),
-        };
-        let requested = |this: &str| kind.is_none_or(|kind| kind == this);
-        let matches = |full: &str| {
-            !name.is_empty() && (full == name || full.rsplit('/').next() == Some(name))
-        };
+        let query = Query::parse(name);
+        let name = query.name;
         let mut found = Vec::new();
         for claim in self.kubernetes.all::<Claim>() {
-            if requested("claim") && matches(&full_name(claim)) {
+            if query.allows("claim") && query.matches(&full_name(claim)) {
                 let mut answer = self.claim(claim);
                 answer.finding =
                     answer.finding.or_else(|| self.waiting_user(self.volume_of(claim)?));
                 found.push((format!("claim/{}", full_name(claim)), answer));
             }
         }
-        let by_claim = found.is_empty() && (requested("claim") || requested("volume"));
+        let by_claim = found.is_empty() && (query.allows("claim") || query.allows("volume"));
         for volume in &self.seen.cluster.volumes {
             let named = volume.name == name
                 || (name.len() >= SHORT_ID && volume.volume_id.starts_with(name));
-            if (requested("volume") && named) || (by_claim && matches(&volume.claim)) {
+            if (query.allows("volume") && named) || (by_claim && query.matches(&volume.claim)) {
                 let subject = format!("volume {} {}", label(volume), summary(volume));
                 let finding = self.volume(volume).or_else(|| self.waiting_user(volume));
                 found.push((format!("volume/{}", volume.name), Answer { subject, finding }));
             }
         }
         for pod in self.kubernetes.all::<Pod>() {
-            if requested("pod") && matches(&full_name(pod)) {
+            if query.allows("pod") && query.matches(&full_name(pod)) {
                 found.push((format!("pod/{}", full_name(pod)), self.pod(pod)));
             }
         }
         for object in &self.kubernetes.objects {
             let word = object.kind().to_lowercase();
-            if requested(&word)
-                && matches(&object.full_name())
+            if query.allows(&word)
+                && query.matches(&object.full_name())
                 && let Some(answer) = Self::backup_object(object)
             {
                 found.push((format!("{word}/{name}"), answer));
             }
         }
         let member = self.seen.node(name);
-        if requested("node") && (member.is_some() || self.kubernetes.find::<Node>(name).is_some()) {
+        if query.allows("node")
+            && (member.is_some() || self.kubernetes.find::<Node>(name).is_some())
+        {
             let name = member.map_or(name, |node| &node.name);
             found.push((
                 format!("node/{name}"),
                 Answer { subject: format!("node {name}"), finding: self.node(name) },
             ));
         }
-        if found.is_empty() && requested("volume") {
+        if found.is_empty() && query.allows("volume") {
             found.extend(self.damaged_snapshots(name));
         }
         found

@@ -122,7 +122,7 @@ impl Api {
     pub async fn set_status<K: Kind + HasStatus>(&self, read: &K, status: K::Status) -> Result<()> {
         let mut changed = read.clone();
         *changed.status_mut() = Some(status);
-        self.kubernetes.all().update_status(read, &changed).await?;
+        self.kubernetes.namespaced(namespace(read)).update_status(read, &changed).await?;
         Ok(())
     }
 

@@ -21,6 +21,7 @@ mod populate;
 mod restore;
 mod run;
 mod schedule;
+mod sources;
 mod status;
 mod step;
 mod target;
@@ -147,6 +148,7 @@ async fn reconcile(api: &Api, now: Timestamp) -> Result<Pass> {
     errors.extend(populate::advance_all(api, &mut movers, &mut failures).await);
     let mut requests = restore::advance_all(api, &mut movers, &mut failures).await;
     requests.extend(listing::advance_all(api, &mut movers, now).await);
+    requests.push(sources::update_all(api).await);
     for request in requests {
         match request {
             Ok(is_unfinished) => has_running_steps |= is_unfinished,

@@ -4,7 +4,6 @@ use crate::api::{Api, Error, Result};
 use crate::mover::output::FoundBackup;
 use crate::mover::{Movers, State, Task};
 use client::api::ClusterView;
-use client::backup::EXIT_NO_BACKUP;
 use jiff::Timestamp;
 use k8s::Kind;
 use resources::meta::{annotation, created, name, uid};
@@ -70,6 +69,9 @@ pub async fn look_up(
     selection: &Selection<'_>,
 ) -> Result<Lookup> {
     let mut arguments = selection.arguments(api).await?;
+    // A Job that failed would leave a pod in `Error` and a Warning for each new claim. The answer does not
+    // come from the log, because a restore must work where the API server cannot reach the kubelets.
+    arguments.push("--absence-file=/dev/termination-log".into());
     let may_lack_repository = may_lack_repository(target);
     if !may_lack_repository {
         arguments.push("--expect-repository".into());
@@ -86,18 +88,15 @@ pub async fn look_up(
             movers.start_within(MAX_LOOKUPS, &task, arguments).await.map(|()| Lookup::Running)
         }
         Ok(State::Running) => Ok(Lookup::Running),
-        Ok(State::Succeeded) => Ok(Lookup::Found(movers.output(&task).await)),
-        Err(Error::Failed(message)) => {
-            if movers.exit_status(&task).await? == Some(EXIT_NO_BACKUP) {
-                Ok(Lookup::NoBackup(message))
-            } else if !may_lack_repository && !has_had_repository(target) {
-                Err(Error::Failed(format!(
-                    "{message}; if the directory is new, run `kubectl annotate backuptarget {} {NEW_ANNOTATION}=true`",
-                    name(target)
-                )))
-            } else {
-                Err(Error::Failed(message))
-            }
+        Ok(State::Succeeded) => Ok(match movers.termination_message(&task).await? {
+            Some(absence) => Lookup::NoBackup(absence),
+            None => Lookup::Found(movers.output(&task).await),
+        }),
+        Err(Error::Failed(message)) if !may_lack_repository && !has_had_repository(target) => {
+            Err(Error::Failed(format!(
+                "{message}; if the directory is new, run `kubectl annotate backuptarget {} {NEW_ANNOTATION}=true`",
+                name(target)
+            )))
         }
         Err(error) => Err(error),
     }

@@ -16,7 +16,9 @@ use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Event, Pod, PodTemplate};
 use kube::api::{ListParams, LogParams};
-use outcome::{exit_status, failure, has_condition, has_ended, phase, why_not_started};
+use outcome::{
+    exit_status, failure, has_condition, has_ended, phase, termination_message, why_not_started,
+};
 use output::last_json;
 use resources::meta::{created, label, name, uid};
 use serde::de::DeserializeOwned;
@@ -109,9 +111,17 @@ impl<'a> Movers<'a> {
         is_progress.then(|| amounts.to_owned())
     }
 
-    /// The exit status of a finished Job's last attempt, or `None` if its pod is gone.
-    pub async fn exit_status(&self, task: &Task<'_>) -> Result<Option<u8>> {
-        Ok(self.last_pod(task).await?.as_ref().and_then(exit_status))
+    /// What a Job that has succeeded wrote to its termination log, if anything.
+    ///
+    /// # Errors
+    /// [`Error::Failed`] if its pod is gone.
+    pub async fn termination_message(&self, task: &Task<'_>) -> Result<Option<String>> {
+        match self.last_pod(task).await? {
+            Some(pod) if exit_status(&pod) == Some(0) => {
+                Ok(termination_message(&pod).map(str::to_owned))
+            }
+            _ => Err(Error::Failed(format!("the pod of Job {} was deleted", task.name))),
+        }
     }
 
     /// `None` if the Job has no pod, as between an eviction and the next attempt.

@@ -7,8 +7,10 @@ use crate::adopt::Record;
 use crate::connection::target::TargetOptions;
 use crate::output::Output;
 use crate::volume;
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use backup::{Backup, Error, Manifest, OnDamage, Repository};
+use std::fs;
+use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct DownloadArguments {
@@ -32,6 +34,9 @@ pub struct DownloadArguments {
     /// Refuse the backup of a raw block volume, because a node is going to mount the data.
     #[arg(long)]
     filesystem_only: bool,
+    /// If the claim has no backup, write that to this file and succeed.
+    #[arg(long, value_name = "FILE", conflicts_with = "volume")]
+    absence_file: Option<PathBuf>,
     #[command(flatten)]
     repository: RepositoryOptions,
 }
@@ -82,6 +87,19 @@ fn is_raw(manifest: &Manifest) -> bool {
 }
 
 pub fn download(
+    options: &TargetOptions,
+    arguments: &DownloadArguments,
+    output: Output,
+) -> Result<()> {
+    match (try_download(options, arguments, output), &arguments.absence_file) {
+        (Err(error), Some(file)) if matches!(error.downcast_ref(), Some(Error::NoBackup(_))) => {
+            fs::write(file, error.to_string()).context("--absence-file")
+        }
+        (result, _) => result,
+    }
+}
+
+fn try_download(
     options: &TargetOptions,
     arguments: &DownloadArguments,
     output: Output,

@@ -26,8 +26,9 @@ pub struct ListArguments {
 }
 
 pub fn list(options: &TargetOptions, arguments: &ListArguments, output: Output) -> Result<()> {
-    if let Some(target) = arguments.repository.in_cluster(options)? {
-        return in_cluster::list(&target, arguments.name.as_deref(), output);
+    if !arguments.repository.is_direct() {
+        let target = arguments.repository.target_name();
+        return in_cluster::list(options, target, arguments.name.as_deref(), output);
     }
     let repository = if arguments.may_be_new {
         arguments.repository.open_unless_new()?

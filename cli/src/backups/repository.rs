@@ -41,12 +41,23 @@ pub enum IfMissing {
 impl RepositoryOptions {
     /// The BackupTarget that these options mean, unless they reach a target directly.
     pub fn in_cluster(&self, options: &TargetOptions) -> Result<Option<ClusterTarget>> {
-        let name = self.target.as_deref();
-        let is_direct = self.key_file.is_some()
+        if self.is_direct() {
+            return Ok(None);
+        }
+        ClusterTarget::find(options, self.target_name()).map(Some)
+    }
+
+    /// Whether these options reach a directory or a bucket without the cluster.
+    pub fn is_direct(&self) -> bool {
+        self.key_file.is_some()
             || self.s3_credentials.is_some()
             || self.ca_file.is_some()
-            || name.is_some_and(|name| name.contains(['/', ':']));
-        if is_direct { Ok(None) } else { ClusterTarget::find(options, name).map(Some) }
+            || self.target_name().is_some_and(|name| name.contains(['/', ':']))
+    }
+
+    /// The value of `--target`.
+    pub fn target_name(&self) -> Option<&str> {
+        self.target.as_deref()
     }
 
     pub fn target(&self) -> Result<Target> {

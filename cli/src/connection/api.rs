@@ -85,6 +85,12 @@ impl Kubectl {
         self.run_with(&["apply", "-f", "-"], &encode(object)?).map(drop)
     }
 
+    /// The namespace of the kubeconfig's context.
+    pub fn default_namespace(&self) -> Result<String> {
+        let printed = self.run(&["config", "view", "--minify", "-o", "jsonpath={..namespace}"])?;
+        Ok(if printed.trim().is_empty() { "default" } else { printed.trim() }.to_owned())
+    }
+
     /// The name under which the API server knows the user.
     pub async fn query_user(&self) -> Result<String> {
         let printed = self.query(&["auth", "whoami", "-o", "json"], QUERY_TIMEOUT).await?;

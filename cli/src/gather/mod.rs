@@ -1,7 +1,6 @@
 //! Gathers the input of `status`, `why` and `support`: from the replicators and Kubernetes, or from a
 //! support archive.
 
-mod allow_list;
 pub mod control_plane;
 pub mod objects;
 
@@ -15,7 +14,7 @@ use crate::output::Output;
 use anyhow::{Result, anyhow};
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
-use health::binding::{is_live, usable};
+use health::binding::{unbound, usable};
 use health::kubernetes::Kubernetes;
 use health::why::has_waiting_objects;
 use health::{OBSERVE_TIMEOUT, Observation, Observer, has_stuck_pods};
@@ -300,14 +299,10 @@ async fn with_unbound_volumes(
         };
         volumes = all.seen.cluster.volumes;
     }
-    volumes.retain(|volume| {
-        is_live(volume) && !volume.binding.is_empty() && !known.contains(&*volume.volume_id)
-    });
+    volumes = unbound(&volumes, &before, &seen.cluster);
     if !volumes.is_empty() {
         // A volume that was created or deleted meanwhile is in one of the two lists.
-        let after = list().await?;
-        let known: BTreeSet<&str> = usable(&after, &seen.cluster).collect();
-        volumes.retain(|volume| !known.contains(&*volume.volume_id));
+        volumes = unbound(&volumes, &list().await?, &seen.cluster);
     }
     seen.unbound = volumes;
     Ok(gathered)

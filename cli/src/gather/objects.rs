@@ -1,6 +1,5 @@
 //! Fetches Kubernetes objects and the logs of Holdfast's pods, for `why` and `support`.
 
-use super::allow_list::reduce;
 use crate::connection::api::ApiType as _;
 use crate::connection::kubectl::{Forbidden, Kubectl};
 use crate::connection::own_pods;
@@ -8,6 +7,7 @@ use anyhow::Result;
 use futures::{StreamExt as _, stream};
 use health::kubernetes::{
     Kubernetes, LogTail, Object, claims, container_statuses, decodable, has_own_label, node_name,
+    reduce,
 };
 use k8s_openapi::api::core::v1::{Event, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -50,6 +50,13 @@ pub async fn gather(kubectl: &Kubectl, namespace: Option<&str>) -> Result<Kubern
     let objects = list(kubectl, &namespaced, namespace).await?;
     let log_tails = log_tails(kubectl, own_pods::list(kubectl).await?.iter()).await;
     Ok(Kubernetes { objects, log_tails })
+}
+
+/// The pods, claims and Events of `namespace`, which need none of Holdfast's roles.
+pub async fn of_tenant(kubectl: &Kubectl, namespace: &str) -> Result<Kubernetes> {
+    let kinds = [Pod::resource(), PersistentVolumeClaim::resource(), Event::resource()];
+    let objects = decodable(kubectl.several(&kinds, Some(namespace)).query_list().await?);
+    Ok(Kubernetes { objects, log_tails: Vec::new() })
 }
 
 /// The ends of the logs of those containers of Holdfast's `pods` that are not ready.

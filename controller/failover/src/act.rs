@@ -108,7 +108,7 @@ impl Failover {
     pub async fn run(mut self) {
         tracing::info!(node = self.here, "failover controller started");
         let mut wakeups = Wakeups::start(self.cluster.clone());
-        tokio::spawn(super::health::report(self.seen.subscribe(), self.here.clone()));
+        tokio::spawn(super::health::report(self.seen.subscribe()));
         let mut looked_at = BTreeSet::new();
         loop {
             let (pause, interest) = self.round(&looked_at, &mut wakeups).await;

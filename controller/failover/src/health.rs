@@ -1,16 +1,13 @@
-//! Publishes each volume's health in Kubernetes: in the status and Events of its claim, and as
-//! labels on its PersistentVolume, which `kubectl get -L` shows as columns.
+//! Publishes each volume's CSI health in Kubernetes: in the status of its claim, and as labels on its
+//! PersistentVolume, which `kubectl get -L` shows as columns. Events come from the crate `monitor`.
 //!
-//! The PersistentVolume also records what was last reported. It is updated by compare-and-set, and
-//! the instance that wins emits the Event. No decision may depend on these values, because they are
-//! not updated while there is no leader.
+//! The PersistentVolume also records what was last reported, and is updated by compare-and-set. No
+//! decision may depend on these values, because they are not updated while there is no leader.
 
 use client::api::Volume;
 use core::time::Duration;
 use csi_common::volume_health::{health, in_sync, replica_summary};
-use k8s::{
-    Backing, CallError, ClaimView, EventSpec, EventTarget, HealthLabels, Kubernetes, Published,
-};
+use k8s::{Backing, CallError, ClaimView, HealthLabels, Kubernetes, Published};
 use k8s_openapi::api::core::v1::{VolumeHealthCondition, VolumeHealthStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -28,8 +25,8 @@ const MAX_VIEW_AGE: Duration = Duration::from_secs(3);
 /// The value of the health label when there is no problem.
 const HEALTHY: &str = "Healthy";
 
-/// Reports the health that the failover controller on node `here` observes. Never returns.
-pub async fn report(seen: watch::Receiver<Published>, here: String) {
+/// Reports the health that the failover controller observes. Never returns.
+pub async fn report(seen: watch::Receiver<Published>) {
     let mut pending = BTreeMap::new();
     loop {
         sleep(CHECK_INTERVAL).await;
@@ -47,7 +44,7 @@ pub async fn report(seen: watch::Receiver<Published>, here: String) {
             }
             if before.get(id) == Some(&desired)
                 && at.elapsed() < MAX_VIEW_AGE
-                && let Err(error) = publish(&kubernetes, &here, claim, volume).await
+                && let Err(error) = publish(&kubernetes, claim, volume).await
             {
                 tracing::warn!(
                     claim.namespace,
@@ -63,31 +60,12 @@ pub async fn report(seen: watch::Receiver<Published>, here: String) {
 
 async fn publish(
     kubernetes: &Kubernetes,
-    here: &str,
     claim: &ClaimView,
     volume: &Volume,
 ) -> Result<(), CallError> {
-    let now = Timestamp::now();
-    let labels = labels(volume);
     // The claim comes first, because the update is retried only while the labels are out of date.
-    kubernetes.set_health(claim, &status(volume, now)).await?;
-    if kubernetes.set_health_labels(&claim.volume, &labels).await?
-        && let Some(text) = event_message(&claim.volume.labels, &labels)
-    {
-        let subject =
-            EventTarget::Claim(claim.namespace.clone(), claim.name.clone(), claim.uid.clone());
-        // Events with the same text are merged. The timestamp keeps a second outage from being
-        // hidden behind the "Healthy" Event that followed the first.
-        let text = format!("{text} ({})", now.strftime("%H:%M:%S UTC"));
-        let note = EventSpec {
-            subject,
-            text,
-            warning: labels.health != HEALTHY,
-            reason: labels.health.into(),
-        };
-        kubernetes.emit(&note, here, now).await?;
-    }
-    Ok(())
+    kubernetes.set_health(claim, &status(volume, Timestamp::now())).await?;
+    kubernetes.set_health_labels(&claim.volume, &labels(volume)).await
 }
 
 /// The labels and annotation that the volume's PersistentVolume should have.
@@ -123,26 +101,6 @@ fn status(volume: &Volume, now: Timestamp) -> VolumeHealthStatus {
     }
 }
 
-/// The Event message for a change of health, if it deserves an Event.
-fn event_message(before: &HealthLabels, after: &HealthLabels) -> Option<String> {
-    let meaning = match after.health.as_str() {
-        same if same == before.health => return None,
-        HEALTHY if !before.health.is_empty() => "The volume is healthy again",
-        "ReplicasMissing" => {
-            "The volume is usable. Missing replicas are rebuilt automatically on nodes with free space: see `holdfast status`"
-        }
-        "NoInSyncReplicaReachable" => {
-            "The volume cannot be used until a node with its latest data is back: see `holdfast status`"
-        }
-        "AllInSyncReplicasFailed" => {
-            "All replicas with the latest data have failed: restore the volume from a backup"
-        }
-        // A new volume needs no Event. Full pools and dead mounts have their own Events.
-        _ => return None,
-    };
-    Some(format!("{}. {meaning}", after.message))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -169,23 +127,21 @@ mod tests {
 
     #[test]
     fn each_health_change_is_reported_once() {
-        // Successive states: the replicas, then the expected labels, claim conditions, and whether
-        // there is an Event.
+        // Successive states: the replicas, then the expected labels and claim conditions.
         let life = [
-            (["in sync", "in sync"], "Healthy 2-of-2", "", false),
-            (["in sync", "down"], "ReplicasMissing 1-of-2", "Degraded", true),
-            (["in sync", "rebuilding"], "ReplicasMissing 1-of-2", "Degraded", false),
-            (["in sync", "in sync"], "Healthy 2-of-2", "", true),
-            (["down", "down"], "NoInSyncReplicaReachable 0-of-2", "Inaccessible", true),
-            (["failed", "failed"], "AllInSyncReplicasFailed 0-of-2", "DataLoss Inaccessible", true),
+            (["in sync", "in sync"], "Healthy 2-of-2", ""),
+            (["in sync", "down"], "ReplicasMissing 1-of-2", "Degraded"),
+            (["in sync", "rebuilding"], "ReplicasMissing 1-of-2", "Degraded"),
+            (["in sync", "in sync"], "Healthy 2-of-2", ""),
+            (["down", "down"], "NoInSyncReplicaReachable 0-of-2", "Inaccessible"),
+            (["failed", "failed"], "AllInSyncReplicasFailed 0-of-2", "DataLoss Inaccessible"),
         ];
         let mut before = HealthLabels::default();
-        for (statuses, expected, conditions, event) in life {
+        for (statuses, expected, conditions) in life {
             let volume = volume(statuses);
             let after = labels(&volume);
             assert_ne!(after, before, "{statuses:?}: the claim's status would stay");
             assert_eq!(format!("{} {}", after.health, after.replicas), expected);
-            assert_eq!(event_message(&before, &after).is_some(), event, "{statuses:?}");
             // An empty list must be sent too, because a merge patch keeps the fields that it omits.
             let found = status(&volume, Timestamp::UNIX_EPOCH).health_conditions;
             let found = found.map(|all| all.into_iter().map(|c| c.status).collect::<Vec<_>>());

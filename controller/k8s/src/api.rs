@@ -277,7 +277,6 @@ impl Kubernetes {
     }
 
     /// Sets the health labels of a PersistentVolume, unless it has changed since it was read.
-    /// Returns whether they were set.
     ///
     /// # Errors
     /// [`CallError`].
@@ -285,16 +284,15 @@ impl Kubernetes {
         &self,
         volume: &VolumeView,
         labels: &HealthLabels,
-    ) -> Result<bool, CallError> {
+    ) -> Result<(), CallError> {
         let mut patch = PersistentVolume::default();
         patch.metadata.resource_version = Some(volume.version.clone());
         patch.labels_mut().insert(HealthLabels::HEALTH.into(), labels.health.clone());
         patch.labels_mut().insert(HealthLabels::REPLICAS.into(), labels.replicas.clone());
         patch.annotations_mut().insert(HealthLabels::HEALTH.into(), labels.message.clone());
         match self.all().patch(&volume.name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Ok(()) => Ok(true),
-            Err(error) if error.is_not_found() || error.is_conflict() => Ok(false),
-            Err(error) => Err(error),
+            Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
+            patched => patched,
         }
     }
 

@@ -7,6 +7,7 @@ use crate::guards;
 use crate::objects::Objects;
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, PodTemplate, SecretVolumeSource, Volume};
+use std::collections::BTreeMap;
 
 const CONFIG_MAP: &str = "holdfast-refusals";
 
@@ -18,8 +19,6 @@ pub enum PodRole {
 }
 
 impl PodRole {
-    pub const ALL: [Self; 2] = [Self::Guard, Self::Mover];
-
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -58,10 +57,10 @@ impl Refusals {
         Ok(())
     }
 
-    /// The roles that are recorded as refused.
-    pub async fn read(&self) -> Result<Vec<PodRole>, CallError> {
-        let reasons = self.objects::<ConfigMap>().get(CONFIG_MAP).await?.data.unwrap_or_default();
-        Ok(PodRole::ALL.into_iter().filter(|role| reasons.contains_key(role.name())).collect())
+    /// The reason for each role that is recorded as refused, by the role's name.
+    pub async fn read(&self) -> Result<BTreeMap<String, String>, CallError> {
+        let record = self.objects::<ConfigMap>().find(CONFIG_MAP).await?;
+        Ok(record.and_then(|record| record.data).unwrap_or_default())
     }
 
     /// Replaces the record with these roles and their reasons.

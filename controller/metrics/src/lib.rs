@@ -2,11 +2,13 @@
 //!
 //! The nodes keep the counters, and this crate collects them on each scrape, so all instances
 //! export the same values. It must never export an old value as current: if a node or the leader
-//! does not respond in time, its metrics are omitted and a success metric is 0.
+//! does not respond in time, its metrics are omitted and a success metric is 0. Only the findings
+//! are older, because they come from the latest round of the crate `monitor`.
 #![forbid(unsafe_code)]
 
 mod access;
 mod cluster;
+mod findings;
 mod io;
 mod nodes;
 mod scrape;
@@ -19,5 +21,4 @@ mod volumes;
 
 pub use access::Access;
 pub use listener::bind;
-pub use scrape::RefusedPods;
 pub use server::serve;

@@ -1,11 +1,12 @@
 //! One scrape: queries the leader and then every node.
 
-use super::text::{Labels, Text};
-use super::{cluster, nodes, space, volumes};
+use super::text::Text;
+use super::{cluster, findings, nodes, space, volumes};
 use client::Client;
 use client::api::{GetClusterResponse, Snapshot, Statistics};
 use client::record::Failover;
 use core::time::Duration;
+use monitor::Report;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,9 +14,6 @@ use std::sync::Arc;
 /// timeout of 10 s.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(4);
 const NODES_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// By the role of a pod, such as `guard`, whether Kubernetes refuses to create it. Empty if that is not known.
-pub type RefusedPods = BTreeMap<&'static str, bool>;
 
 /// The result of one scrape.
 #[derive(Debug, Default)]
@@ -29,12 +27,17 @@ pub struct Scrape {
     pub snapshots: Vec<Snapshot>,
     /// Statistics of the nodes that responded, by node ID.
     pub answers: BTreeMap<u64, Statistics>,
-    pub refused_pods: RefusedPods,
+    /// The latest diagnosis.
+    pub report: Option<Arc<Report>>,
 }
 
 impl Scrape {
     /// Scrapes the cluster. `known` is the `cluster` of the previous scrape.
-    pub async fn take(client: &Client, known: Arc<GetClusterResponse>) -> Self {
+    pub async fn take(
+        client: &Client,
+        known: Arc<GetClusterResponse>,
+        report: Option<Arc<Report>>,
+    ) -> Self {
         let leader = client.with_deadline(LEADER_TIMEOUT);
         let (cluster, snapshots) = tokio::join!(leader.get_cluster(), leader.all_snapshots(""));
         let snapshots = snapshots.unwrap_or_default();
@@ -56,7 +59,7 @@ impl Scrape {
                 Err(error) => tracing::debug!(node, %error, "metrics: a node did not respond"),
             }
         }
-        Self { cluster, has_leader, snapshots, answers, refused_pods: RefusedPods::new() }
+        Self { cluster, has_leader, snapshots, answers, report }
     }
 
     /// Renders the metrics in Prometheus' text format.
@@ -79,15 +82,9 @@ impl Scrape {
         space::write_volumes(&mut text, &labelled, &space);
         space::write_snapshots(&mut text, &self.cluster, &self.snapshots, &space);
         cluster::write_failovers(&mut text, failovers);
-        self.write_refused_pods(&mut text);
+        if let Some(report) = &self.report {
+            findings::write(&mut text, report);
+        }
         text.finish()
-    }
-
-    fn write_refused_pods(&self, text: &mut Text) {
-        let roles = self.refused_pods.iter();
-        let rows =
-            roles.map(|(role, is_refused)| (Labels::default().and("role", role), *is_refused));
-        let help = "Whether Kubernetes refuses to create Holdfast's pods of this role.";
-        text.each("pods_refused", help, &Vec::from_iter(rows), |is_refused| u8::from(*is_refused));
     }
 }

@@ -2,7 +2,7 @@
 //! between scrapes.
 
 use super::access::Access;
-use super::scrape::{RefusedPods, Scrape};
+use super::scrape::Scrape;
 use super::text::CONTENT_TYPE;
 use axum::body::Bytes;
 use axum::extract::State;
@@ -15,6 +15,7 @@ use client::record::{Failover, learn};
 use core::time::Duration;
 use credentials::Subject;
 use listener::Limits;
+use monitor::Monitor;
 use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -41,12 +42,7 @@ const DENIAL_EVENT_INTERVAL: Duration = Duration::from_secs(60);
 type Waiter = oneshot::Sender<Bytes>;
 
 /// Serves the metrics of the cluster that `client` connects to. Never returns.
-pub async fn serve(
-    socket: TcpListener,
-    access: Access,
-    client: Client,
-    pods: watch::Receiver<RefusedPods>,
-) {
+pub async fn serve(socket: TcpListener, access: Access, client: Client, monitor: Monitor) {
     let (requests, waiters) = mpsc::channel(LIMITS.connections);
     let failovers = watch::Sender::default();
     let (refuse, refused) = mpsc::channel(1);
@@ -65,7 +61,7 @@ pub async fn serve(
     tokio::join!(
         listener::serve(socket, LIMITS, handshake, router),
         record_denials(&client, refused),
-        scrape(&client, waiters, failovers.subscribe(), pods),
+        scrape(&client, waiters, failovers.subscribe(), monitor),
         follow(&client, &failovers),
     );
 }
@@ -89,12 +85,11 @@ async fn scrape(
     client: &Client,
     mut waiters: mpsc::Receiver<Waiter>,
     failovers: watch::Receiver<Vec<Failover>>,
-    pods: watch::Receiver<RefusedPods>,
+    monitor: Monitor,
 ) {
     let mut known = Arc::default();
     while let Some(first) = waiters.recv().await {
-        let mut scrape = Scrape::take(client, known).await;
-        scrape.refused_pods.clone_from(&pods.borrow());
+        let scrape = Scrape::take(client, known, monitor.latest()).await;
         known = Arc::clone(&scrape.cluster);
         let failovers = failovers.borrow().clone();
         // Rendering a large cluster produces megabytes, and must not block the webhook's

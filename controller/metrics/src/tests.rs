@@ -3,11 +3,13 @@
 
 use super::scrape::Scrape;
 use client::api::{
-    Event, EventKind, FailoverStep, GetClusterResponse, IoStatistics, Node, OperationStatistics,
-    PoolStatistics, Replica, ReplicaStatistics, ReplicaStatus, Snapshot, Statistics, Usage, Volume,
-    VolumeState, VolumeStatistics,
+    Event, EventKind, FailoverStep, GetClusterResponse, IoStatistics, Node, NodeState,
+    OperationStatistics, PoolStatistics, Replica, ReplicaStatistics, ReplicaStatus, Snapshot,
+    Statistics, Usage, Volume, VolumeState, VolumeStatistics,
 };
 use client::record::{STEPS, learn};
+use health::Observation;
+use monitor::Report;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -36,19 +38,48 @@ fn scrape(name: &str, engines: &[(u64, u64)]) -> Scrape {
         let latency_bounds_seconds = vec![0.001, 1.0];
         (node, Statistics { node, volumes, latency_bounds_seconds, ..Statistics::default() })
     };
+    let report = Report::new(Observation::default(), Default::default());
     Scrape {
         cluster: Arc::new(cluster),
         has_leader: true,
         snapshots: Vec::new(),
         answers: engines.iter().map(answer).collect(),
-        refused_pods: [("guard", true), ("mover", false)].into(),
+        report: Some(Arc::new(report)),
     }
 }
 
 #[test]
-fn refused_pods_are_exported_without_a_leader() {
-    let text = Scrape { has_leader: false, ..scrape("v", &[]) }.render(&[]);
-    assert_eq!(lines(&text, "pods_refused"), [r#"{role="guard"} 1"#, r#"{role="mover"} 0"#]);
+fn findings_are_exported_with_their_root_causes() {
+    let mut scrape = scrape("v", &[]);
+    let mut seen = Observation { cluster: (*scrape.cluster).clone(), ..Observation::default() };
+    seen.refused_pods.insert("guard".into(), "quota".into());
+    seen.refused_pods.insert("mover".into(), "quota".into());
+    seen.cluster.nodes.truncate(2);
+    seen.cluster.nodes[0].set_state(NodeState::Up);
+    seen.cluster.nodes[1].set_state(NodeState::Down);
+    seen.reports.insert(1, Ok(Default::default()));
+    seen.cluster.volumes.truncate(1);
+    let volume = &mut seen.cluster.volumes[0];
+    volume.volume_id = "id".into();
+    volume.claim = "shop/db".into();
+    volume.set_state(VolumeState::Detached);
+    volume.repl = 2;
+    volume.degraded = true;
+    for (replica, node) in volume.replicas.iter_mut().zip(1..) {
+        replica.node = node;
+    }
+    scrape.report = Some(Arc::new(Report::new(seen, Default::default())));
+
+    let text = scrape.render(&[]);
+    assert_eq!(lines(&text, "health "), ["1"]);
+    let findings = lines(&text, "finding{");
+    let count = |part: &str| findings.iter().filter(|line| line.contains(part)).count();
+    assert_eq!(count(r#"node="n2",condition="NodeDown",health="degraded""#), 1, "{text}");
+    assert_eq!(count(r#"next="Start n2"#), 1, "{text}");
+    assert_eq!(count(r#"caused_by="NodeDown""#), 1, "{text}");
+    assert_eq!(count("PodsRefused"), 1, "a series must be unique");
+    let of_volume = lines(&text, "volume_finding{");
+    assert!(matches!(of_volume[..], [line] if line.contains(r#"persistentvolumeclaim="db""#)));
 }
 
 /// The rest of each line that begins with that name.

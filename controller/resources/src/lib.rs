@@ -24,7 +24,7 @@ pub use kube_core::{Resource, ResourceExt};
 pub use listing::{BackupListing, ListedBackup, ListingSpec};
 pub use restore::{
     BackupRestore, BackupSource, ReplacedClaim, RestorePhase, RestoreSpec, RestoreStatus,
-    SourceSpec,
+    SourceSpec, SourceStatus,
 };
 pub use schedule::{
     BackupSchedule, BackupScheduleSpec, RetentionSpec, ScheduleSpec, SnapshotSchedule,

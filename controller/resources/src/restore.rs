@@ -1,5 +1,6 @@
 //! The kinds that ask for a restore: a tenant's BackupSource, and an administrator's BackupRestore.
 
+use crate::listing::ListingSpec;
 use crate::schema::{AnyFields, NAME, is_default};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -13,7 +14,7 @@ const CLUSTER_ID: &str = "^(unknown|[-0-9a-f]{8,36})$";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, CustomResource)]
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupSource")]
-#[kube(namespaced)]
+#[kube(namespaced, status = "SourceStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
 #[kube(doc = "The dataSourceRef of a claim that is restored from a backup of the same namespace. \
     A claim without a backup starts empty, unless the source names another claim, a backup or a cluster.")]
@@ -34,6 +35,21 @@ pub struct SourceSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(CLUSTER_ID))]
     pub cluster: Option<String>,
+}
+
+/// The backups that the namespace of a BackupSource has in its target, for display.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(with = "AnyFields", !default, !rename_all)]
+pub struct SourceStatus {
+    /// Identifies the spec and the target's listing from which this status was made.
+    pub revision: String,
+    /// When the target was listed.
+    pub time: Option<Timestamp>,
+    /// Why nothing is listed.
+    pub error: String,
+    /// The newest backups of each claim.
+    pub listings: Vec<ListingSpec>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, CustomResource)]

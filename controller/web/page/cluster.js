@@ -46,11 +46,15 @@ export function verdict(state) {
   const tone = TONES[healthName(state)];
   const reasons = isOld(state) ? [{ health: "unknown", text: state.problem ?? "waiting for a response" }] : state.overview.reasons;
   const consequence = ({ text, next }) => h("small", withCode(`→ ${capital(text)}. ${next}`));
-  const reason = ({ health, text, next, consequences = [] }) =>
-    h(`li.${TONES[health]}`, capital(text), next && h("small", withCode(capital(next))), consequences.map(consequence));
+  const reason = ({ health, text, cause, next, claims, pods, consequences = [] }) =>
+    h(`li.${TONES[health]}`, capital(text),
+      next && h("small", withCode(`${cause} ${next}`)),
+      claims && h("small", `Claims: ${claims}.`, pods && ` Pods: ${pods}.`),
+      consequences.map(consequence));
   return h(`div.verdict.${tone}`,
     h("svg", { viewBox: "0 0 24 24", "aria-hidden": true }, h("path", { d: SIGNS[tone] })),
     h("div", h("h1", capital(healthName(state))), h("p.quiet", summary(state)), reasons.length > 0 && h("ul", reasons.map(reason)),
+      state.overview?.left_out && h("small", `Pods and claims were not checked: ${state.overview.left_out}`),
       isVerified(state) && state.overview.backups.map((line) => h("small", withCode(capital(line))))));
 }
 

@@ -16,7 +16,7 @@ const SPACE_MS = 5_000;
 /** Number of volumes and events on the front page. */
 const FRONT_PAGE_ROWS = 6;
 
-const nothing = () => ({ session: null, overview: null, history: null, backups: null, space: {}, groupNames: {}, volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
+const nothing = () => ({ session: null, overview: null, history: null, backups: null, space: {}, groupNames: {}, pods: [], volumes: [], byId: new Map(), snapshots: [], events: [], failovers: [] });
 const state = {
   ...nothing(),
   filter: "",
@@ -125,12 +125,21 @@ async function poll() {
 
 let spaceDue = 0;
 
-/** Fetches the space of volumes and snapshots, and the names of groups, if they are shown. A poll must not wait for all nodes or Kubernetes. */
+/** The names of the pods that use the volume whose page is open. */
+async function podsOfVolume() {
+  const claim = state.session?.kubernetes && state.byId.get(route().id)?.label;
+  return claim && claim.includes("/") ? request(`pods/${claim}`).catch(() => []) : [];
+}
+
+/** Fetches the space of volumes and snapshots, and the names of groups and pods, if they are shown. A poll must not wait for all nodes or Kubernetes. */
 async function refreshSpace() {
   if (!["volumes", "snapshots"].includes(route().view) || performance.now() < spaceDue) return;
   spaceDue = performance.now() + SPACE_MS;
   const [space, groupNames] = await Promise.all(["space", "group-names"].map((part) => request(part).catch(() => ({}))));
   state.set({ space, groupNames });
+  const { id } = route();
+  const pods = await podsOfVolume();
+  if (route().id === id) state.set({ pods });
 }
 
 /** Fetches the backups if they are shown. They come from Kubernetes, whose failure must not hide the cluster's state. */
@@ -165,7 +174,7 @@ function arrive() {
     token.set(given);
     history.replaceState(null, "", "#/");
   }
-  state.set({ rows: ROWS, history: null });
+  state.set({ rows: ROWS, history: null, pods: [] });
   scrollTo(0, 0);
   follow();
 }

@@ -115,7 +115,8 @@ export function detail(state, id) {
   return [
     h("section",
       h("div.head",
-        h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${backup(volume)} · ${id}`)),
+        h("div", h("h1", volume.label), h("small", `${bytes(volume.size_bytes)} · ${volume.state} · ${backup(volume)} · ${id}`),
+          state.pods.length > 0 && h("small", `Used by pod ${state.pods.join(", ")}`)),
         h("div.buttons", [expand, snapshot, revert, move].map((action) => action(state, volume)))),
       matrix(state, [volume], true)),
     volume.clients && section("Clients", null, table(["Node"], volume.clients.map((client) => h("tr", h("td", client))))),

@@ -5,7 +5,8 @@ use crate::view::{self, Troubles};
 use axum::body::Bytes;
 use client::Client;
 use client::api::{Node, NodeState, Snapshot, Volume};
-use health::{OBSERVE_TIMEOUT, Observation, diagnose};
+use health::{Diagnosis, OBSERVE_TIMEOUT, Observation, diagnose};
+use monitor::{Monitor, Report};
 use serde_json::Value;
 use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
@@ -76,16 +77,18 @@ impl Inventory {
 
 pub struct Observer {
     cluster: Client,
+    monitor: Monitor,
     source: Mutex<health::Observer>,
     space: Mutex<Option<(Instant, Bytes)>>,
     last: watch::Sender<Option<Arc<Observed>>>,
 }
 
 impl Observer {
-    pub fn new(cluster: &Client) -> Self {
+    pub fn new(cluster: &Client, monitor: Monitor) -> Self {
         let source = Mutex::new(health::Observer::new(cluster.clone()));
         Self {
             cluster: cluster.with_deadline(OBSERVE_TIMEOUT),
+            monitor,
             source,
             space: Mutex::default(),
             last: watch::Sender::default(),
@@ -123,16 +126,22 @@ impl Observer {
             Err(_) => Inventory::new(Basis::default(), Vec::new(), &[]),
         };
         let begun = Instant::now();
-        let mut seen = source.observe_summary().await;
-        let mut diagnosis = diagnose(&seen, &Default::default());
+        // The monitor's diagnosis may be ten seconds old, so only its Kubernetes objects are used.
+        let report = self.monitor.latest();
+        let mut seen = match &report {
+            Some(report) if report.needs_all_volumes() => source.observe().await,
+            _ => source.observe_summary().await,
+        };
+        let mut diagnosis = diagnose_with(report.as_deref(), &mut seen);
         let inventory = self.inventory(&seen, view::troubles(&diagnosis), &before).await;
         let inventory = inventory.unwrap_or_else(|error| {
             // The leader answered the first call, but not this one.
             seen.leader_error = Some(error.message());
-            diagnosis = diagnose(&seen, &Default::default());
+            diagnosis = diagnose_with(report.as_deref(), &mut seen);
             before
         });
-        let overview = view::overview(&seen, &diagnosis);
+        let mut overview = view::overview(&seen, &diagnosis);
+        overview["left_out"] = report.and_then(|report| report.left_out.clone()).into();
         let nodes = seen.cluster.nodes;
         let leader = seen.cluster.leader;
         let ended = Instant::now();
@@ -161,5 +170,12 @@ impl Observer {
         let (cluster, listed) =
             tokio::try_join!(self.cluster.get_cluster(), self.cluster.all_snapshots(""))?;
         Ok(Inventory::new(basis, cluster.volumes, &listed))
+    }
+}
+
+fn diagnose_with(report: Option<&Report>, seen: &mut Observation) -> Diagnosis {
+    match report {
+        Some(report) => report.diagnose_again(seen),
+        None => diagnose(seen, &Default::default()),
     }
 }

@@ -18,6 +18,8 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
 use axum::{Extension, Router};
 use client::Client;
+use k8s::Phase;
+use monitor::Monitor;
 use serde_json::json;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -40,9 +42,9 @@ impl Site {
     /// Creates the web UI of `cluster` and starts a task that samples its volumes once a minute.
     /// All other data is fetched only while a browser requests it.
     #[must_use]
-    pub fn start(cluster: Client, login: Login) -> Arc<Self> {
+    pub fn start(cluster: Client, monitor: Monitor, login: Login) -> Arc<Self> {
         Arc::new(Self {
-            observer: Observer::new(&cluster),
+            observer: Observer::new(&cluster, monitor),
             history: History::start(&cluster),
             journal: Journal::default(),
             backups: Backups::default(),
@@ -61,6 +63,7 @@ impl Site {
             .route("/api/group-names", get(group_names))
             .route("/api/journal", get(journal))
             .route("/api/history/{volume_id}/{after_ms}", get(history))
+            .route("/api/pods/{namespace}/{claim}", get(pods))
             .route("/api/actions", post(act))
             .route("/api/{*unknown}", any(not_found))
             .method_not_allowed_fallback(not_found)
@@ -200,6 +203,20 @@ async fn history(
     };
     let observed = site.observer.last()?;
     Ok(Json(site.history.of(&volume_id, after_ms, observed.attached_node(&volume_id)).await))
+}
+
+/// The names of the pods that use a claim.
+async fn pods(
+    State(site): SiteState,
+    uri: Uri,
+    path: Result<Path<(String, String)>, PathRejection>,
+) -> Result<Json, Error> {
+    let (Ok(Path((namespace, claim))), Some(kubernetes)) = (path, site.login.controller()) else {
+        return Err(not_found(Method::GET, uri).await);
+    };
+    let mut pods = kubernetes.pods_in(&namespace).await?;
+    pods.retain(|pod| pod.phase != Phase::Ended && pod.claims.contains(&claim));
+    Ok(Json(to_json(&Vec::from_iter(pods.iter().map(|pod| &pod.id.name)))))
 }
 
 async fn act(

@@ -28,7 +28,11 @@ async fn serve(certificate: Option<&Path>) -> SocketAddr {
     let listener = Listener::bind(([127, 0, 0, 1], 0).into(), certificate.map(Into::into));
     let listener = listener.await.unwrap();
     let address = listener.address().unwrap();
-    tokio::spawn(listener.serve(Site::start(Client::of(Vec::new()), login(TOKEN).unwrap())));
+    tokio::spawn(listener.serve(Site::start(
+        Client::of(Vec::new()),
+        Default::default(),
+        login(TOKEN).unwrap(),
+    )));
     address
 }
 

@@ -4,7 +4,7 @@ use axum::body::Bytes;
 use client::api::{Node, NodeState, Pool, Replica, Snapshot, Volume};
 use client::backup::{BASE_PREFIX, MANUAL};
 use core::cmp::Reverse;
-use health::{Condition, Diagnosis, Health, Observation, Progress, in_sync, label};
+use health::{Condition, Diagnosis, Health, Observation, Progress, abridged, in_sync, label};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -17,14 +17,8 @@ pub fn to_json(value: &impl Serialize) -> Bytes {
 }
 
 pub fn troubles(diagnosis: &Diagnosis) -> Troubles {
-    let mut troubles = Troubles::new();
-    for finding in &diagnosis.findings {
-        for id in &finding.volumes {
-            let worst = troubles.entry(id.clone()).or_insert(finding.condition);
-            *worst = finding.condition.min(*worst);
-        }
-    }
-    troubles
+    let worst = diagnosis.worst_by_volume().into_iter();
+    worst.map(|(id, finding)| (id.to_owned(), finding.condition)).collect()
 }
 
 /// The state that changes from second to second. Its size does not depend on the number of volumes.
@@ -35,7 +29,10 @@ pub fn overview(seen: &Observation, diagnosis: &Diagnosis) -> Value {
         json!({
             "health": diagnosis.harm(index),
             "text": root.text,
+            "cause": root.cause,
             "next": root.next,
+            "claims": list(&root.claims),
+            "pods": list(&root.pods),
             "consequences": Vec::from_iter(effects),
         })
     });
@@ -48,6 +45,11 @@ pub fn overview(seen: &Observation, diagnosis: &Diagnosis) -> Value {
     overview["backups"] = health::describe_backups(seen).into();
     overview["tasks"] = seen.progress.iter().map(task).collect();
     overview
+}
+
+/// `None` if there are no names.
+fn list(names: &[String]) -> Option<String> {
+    (!names.is_empty()).then(|| abridged(names.iter().map(String::as_str)))
 }
 
 fn node(node: &Node, seen: &Observation, diagnosis: &Diagnosis) -> Value {

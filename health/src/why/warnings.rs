@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::PersistentVolumeClaim as Claim;
 use types::{ErrorCode, parse_size};
 
 /// The reasons, other than error codes, of warnings about a state for which there is a finding.
+/// Release 0.4.0 also raised those about replicas.
 const STATE_REASONS: [&str; 7] = [
     "CaExpiring:",
     "CertificateNotRenewed:",

@@ -195,6 +195,16 @@ pub fn holdfast(lab: &Lab, args: &[&str]) -> Result<String> {
     )
 }
 
+/// What `holdfast status` prints with `options`, whatever its exit status.
+///
+/// # Errors
+/// If the program cannot be started.
+pub fn status(lab: &Lab, options: &[&str]) -> Result<String> {
+    let mut status = std::process::Command::new(lab.programs.join(daemons::HOLDFAST));
+    let output = status.envs(lab.variables()).arg("status").args(options).output()?;
+    Ok(String::from_utf8(output.stdout)?)
+}
+
 /// Stops the replicator of `node` with `signal`, starts it again and waits until it is ready.
 ///
 /// A killed node that stays silent for 3 s is marked as down, and may be fenced. If the restart is slow,

@@ -199,24 +199,18 @@ async fn prometheus_sees_a_lab_under_load_and_while_nodes_hang() {
         let busy = title == "requests" || busy.iter().any(|word| title.contains(word));
         prometheus.finds(&if busy { format!("({query}) > 0") } else { query }).await;
     }
-    // The rules' unit tests use invented series, so check that the real ones exist. A broken
-    // path or a stalled job has a series only while it lasts; see data_paths.rs. Only a shared
-    // volume has the third, and only Kubernetes the last; the exporter's own tests check those.
-    let transient = [
-        "holdfast_data_path_fault",
-        "holdfast_job_stalled_seconds",
-        "holdfast_volume_share_unserved",
-        "holdfast_pods_refused",
-    ];
-    for metric in names("holdfast_").filter(|name| !transient.contains(name)) {
+    // The rules' unit tests use invented series, so check that the real ones exist. Findings follow below.
+    for metric in names("holdfast_").filter(|name| !name.ends_with("_finding")) {
         prometheus.finds(metric).await;
     }
-    // No alert is active, except those that a busy machine can cause.
-    prometheus.finds(r#"absent(ALERTS{alertname!~"Holdfast(DiskSlow|FrequentElections)"})"#).await;
+    // No alert is active, except one that a busy machine can cause.
+    prometheus.finds(r#"absent(ALERTS{alertname!="HoldfastFrequentElections"})"#).await;
     drop(load);
 
     lab.signal(1, REPLICATOR, Signal::SIGSTOP, None).unwrap();
-    prometheus.finds(r#"ALERTS{alertname="HoldfastNodeDown",node="n1"}"#).await;
+    prometheus
+        .finds(r#"ALERTS{alertname="HoldfastDegraded",condition="NodeDown",node="n1"}"#)
+        .await;
     prometheus.finds(&format!(r#"ALERTS{{alertname="HoldfastVolumeDegraded",{VOLUME}}}"#)).await;
     lab.client(3).unwrap().fence_volume(&id, attachment.epoch).await.unwrap();
     for (_, query) in after_failover {

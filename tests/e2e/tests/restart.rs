@@ -8,7 +8,6 @@ use nix::sys::signal::Signal;
 use std::io::{Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::{Duration, Instant};
 use tonic::Code;
 
@@ -466,10 +465,7 @@ async fn status_names_a_device_that_could_not_be_resumed() {
 
     lab.set_disk(1, lab::disk::Mode::Healthy).unwrap();
     e2e::in_sync(&lab, 1, &id).await.unwrap();
-    let mut status = Command::new(lab.programs.join(lab::daemons::HOLDFAST));
-    status.arg("status").envs(lab.variables());
-    let is_named =
-        async || Ok(String::from_utf8(status.output()?.stdout)?.contains("on n1 fails all I/O"));
+    let is_named = async || Ok(e2e::status(&lab, &[])?.contains("on n1 fails all I/O"));
     eventually("status names the device", is_named).await.unwrap();
     let attached = async || Ok(client.attach_volume(&id, "").await.is_ok());
     eventually("the volume is attached again", attached).await.unwrap();

@@ -146,6 +146,17 @@ impl Fixture {
         Ok(serde_json::from_str(&self.kubectl(&all)?)?)
     }
 
+    /// The present kubeconfig as JSON, changed so that it impersonates `user`.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn kubeconfig_of(&self, user: &str) -> Result<Value> {
+        let view = ["config", "view", "--minify", "--flatten", "-o", "json"];
+        let mut config: Value = serde_json::from_str(&self.kubectl(&view)?)?;
+        config["users"][0]["user"]["as"] = user.into();
+        Ok(config)
+    }
+
     /// Returns the Holdfast volume id of a claim.
     ///
     /// # Errors

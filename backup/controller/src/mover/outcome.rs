@@ -37,8 +37,8 @@ pub fn exit_status(pod: &Pod) -> Option<u8> {
     u8::try_from(container_state(pod)?.terminated.as_ref()?.exit_code).ok()
 }
 
-/// The end of the log of a container that has failed.
-fn termination_message(pod: &Pod) -> Option<&str> {
+/// What the container wrote to its termination log, or else the end of its log if it has failed.
+pub fn termination_message(pod: &Pod) -> Option<&str> {
     container_state(pod)?.terminated.as_ref()?.message.as_deref()
 }
 

@@ -1,12 +1,15 @@
 //! Has the cluster list a target, and shows its BackupListings.
 
-use super::{ClusterTarget, POLL_INTERVAL, time_text};
+use super::{ClusterTarget, POLL_INTERVAL, choose, invalid, time_text};
+use crate::connection::kubectl::{Forbidden, Kubectl};
+use crate::connection::target::TargetOptions;
 use crate::output::{Output, Table, size};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use core::time::Duration;
 use health::restores::LIST_NOW_ANNOTATION;
-use resources::{BackupListing, BackupTarget, ListedBackup, meta};
+use resources::{BackupListing, BackupSource, BackupTarget, ListedBackup, ListingSpec, meta};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::time::Instant;
 
 /// After this long, the user is told where to look.
@@ -46,8 +49,51 @@ impl ClusterTarget {
     }
 }
 
-/// Shows the backups of `claim` or of all claims, by claim and with the oldest first.
-pub fn list(target: &ClusterTarget, claim: Option<&str>, output: Output) -> Result<()> {
+/// Shows the backups of `claim`, or of all claims, in the BackupTarget called `target`, or in the only one.
+/// A user who may not read BackupTargets gets those that the BackupSources of a namespace show.
+pub fn list(
+    options: &TargetOptions,
+    target: Option<&str>,
+    claim: Option<&str>,
+    output: Output,
+) -> Result<()> {
+    let listings = match (ClusterTarget::find(options, target), options.kubernetes()) {
+        (Err(error), Ok(Some(kubectl))) if error.is::<Forbidden>() => {
+            of_tenant(&kubectl, target, claim)?
+        }
+        (found, _) => found?.listings()?.into_iter().map(|listing| listing.spec).collect(),
+    };
+    show(&listings, claim, output)
+}
+
+fn of_tenant(
+    kubectl: &Kubectl,
+    target: Option<&str>,
+    claim: Option<&str>,
+) -> Result<Vec<ListingSpec>> {
+    let namespace = match claim.and_then(|claim| claim.split_once('/')) {
+        Some((namespace, _)) => namespace.to_owned(),
+        None => kubectl.default_namespace()?,
+    };
+    let sources = kubectl.namespaced::<BackupSource>(&namespace).list()?;
+    ensure!(
+        !sources.is_empty(),
+        "you may not read BackupTargets, and namespace {namespace} has no BackupSource that would \
+         show its backups; create one (docs/backup.md#restore), or pass NAMESPACE/NAME"
+    );
+    let by_target: BTreeMap<&str, &BackupSource> =
+        sources.iter().map(|source| (source.spec.target.as_str(), source)).collect();
+    let names = Vec::from_iter(by_target.keys().copied());
+    let source = by_target[choose(&names, target).map_err(|reason| invalid("target", reason))?];
+    let status = source.status.clone().unwrap_or_default();
+    ensure!(status.error.is_empty(), "{}", status.error);
+    let time = status.time.context("the target has not been listed yet; try again in a minute")?;
+    eprintln!("These are the backups of namespace {namespace} as of {time}.");
+    Ok(status.listings)
+}
+
+/// Prints by claim, with the oldest backup first.
+fn show(listings: &[ListingSpec], claim: Option<&str>, output: Output) -> Result<()> {
     let mut table = Table::new(&[
         "ID",
         "CLAIM OR NAME",
@@ -59,18 +105,14 @@ pub fn list(target: &ClusterTarget, claim: Option<&str>, output: Output) -> Resu
         "SCHEDULE",
     ]);
     let mut all = Vec::new();
-    for listing in target.listings()? {
-        let name = listing.spec.claim.as_str();
+    for listing in listings {
+        let name = listing.claim.as_str();
         if claim.is_some_and(|claim| claim != name) {
             continue;
         }
-        let backups = &listing.spec.backups;
-        if listing.spec.count != backups.len() {
-            eprintln!(
-                "{name}: only the newest {} of {} are shown",
-                backups.len(),
-                listing.spec.count
-            );
+        let backups = &listing.backups;
+        if listing.count != backups.len() {
+            eprintln!("{name}: only the newest {} of {} are shown", backups.len(), listing.count);
         }
         for backup in backups.iter().rev() {
             let remark = if backup.misdated { " (wrong clock)" } else { "" };

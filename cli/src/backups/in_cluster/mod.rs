@@ -71,7 +71,7 @@ fn choose<'n>(names: &[&'n str], wanted: Option<&'n str>) -> Result<&'n str, Str
     match (names, wanted) {
         ([], _) => Err(format!("the cluster has no BackupTarget; {OR_DIRECTLY}")),
         ([only], None) => Ok(only),
-        (_, None) => Err(format!("the cluster has several; pass --target with one of {accepted}")),
+        (_, None) => Err(format!("there are several; pass --target with one of {accepted}")),
         (_, Some(name)) if names.contains(&name) => Ok(name),
         (_, Some(name)) => {
             Err(format!("{name:?} is not a BackupTarget; accepted: {accepted}; {OR_DIRECTLY}"))

@@ -87,6 +87,9 @@ rules:
 - {apiGroups: [discovery.k8s.io], resources: [endpointslices], resourceNames: [kubernetes], verbs: [list]}
 - {apiGroups: [events.k8s.io], resources: [events], verbs: [create]}
 - {apiGroups: [admissionregistration.k8s.io], resources: [mutatingwebhookconfigurations], resourceNames: [holdfast-placement], verbs: [get, patch]}
+# The diagnosis also reads these.
+- {apiGroups: [""], resources: [persistentvolumeclaims, events], verbs: [list]}
+- {apiGroups: [storage.k8s.io], resources: [storageclasses], verbs: [list]}
 {{- if .Values.backups.enabled }}
 - {apiGroups: [holdfast.dev], resources: [backuptargets, backupschedules, backuplistings, backuprestores], verbs: [list]}
 {{- end }}

@@ -21,7 +21,7 @@ metadata:
 rules:
 - {apiGroups: [holdfast.dev], resources: [backuptargets], verbs: [get, list, watch]}
 - {apiGroups: [holdfast.dev], resources: [backupschedules, snapshotschedules, backupsources], verbs: [list, watch]}
-- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status], verbs: [patch]}
+- {apiGroups: [holdfast.dev], resources: [backuptargets/status, backupschedules/status, snapshotschedules/status, backupsources/status], verbs: [patch]}
 - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [create, delete]}
 - {apiGroups: [""], resources: [namespaces], verbs: [get]}
 - {apiGroups: [holdfast.dev], resources: [backuprestores], verbs: [list, watch]}

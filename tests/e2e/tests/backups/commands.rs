@@ -168,6 +168,9 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
         let status =
             site.sh(&format!("holdfast backup download --claim a/b --target {target} || echo $?"));
         assert_eq!(status, client::backup::EXIT_NO_BACKUP.to_string());
+        let lookup = format!("holdfast backup download --claim a/b --target {target}");
+        let absence = site.sh(&format!("{lookup} --absence-file absence && cat absence"));
+        assert!(absence.contains("a/b"), "{absence}");
     }
 
     site.sh(&lab::runbook::block(WITHOUT_HOLDFAST, 0)

@@ -8,7 +8,7 @@ use lab::soak::FaultKind;
 /// The diagnosis that a fault must get.
 #[derive(Clone, Copy, Debug)]
 pub enum Expected {
-    /// The first finding. Undoing the fault is what `advice` asks for.
+    /// The first finding. `advice` is the step that repairs this fault.
     Cause { condition: &'static str, evidence: &'static str, advice: &'static str },
     /// The hardware is modest, but works.
     Healthy,
@@ -53,4 +53,18 @@ pub fn expected(fault: FaultKind) -> Expected {
         }
         FaultKind::BadSector(_) | FaultKind::Rot(_) => Expected::Repaired,
     }
+}
+
+/// Whether an administrator who follows `printed` advice repairs `fault`. Beside another fault, it may be
+/// the advice of a more general condition.
+pub fn is_repaired_by(fault: FaultKind, printed: &str) -> bool {
+    let Expected::Cause { condition, advice, .. } = expected(fault) else { return false };
+    let general: &[&str] = match (condition, fault) {
+        ("NodeDown", _) => &["Bring back the missing voters"],
+        (_, FaultKind::Cut(_) | FaultKind::Switch(_)) => {
+            &["epair the network", "repair its network"]
+        }
+        _ => &[],
+    };
+    general.iter().chain([&advice]).any(|step| printed.contains(step))
 }

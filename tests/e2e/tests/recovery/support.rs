@@ -23,9 +23,7 @@ pub fn runbook(lab: &Lab, section: &str, block: usize) -> String {
 pub async fn status_says(lab: &Lab, text: &str) -> String {
     let mut printed = String::new();
     let said = eventually(text, async || {
-        let mut status = Command::new(lab.programs.join(lab::daemons::HOLDFAST));
-        status.arg("status").envs(lab.variables());
-        printed = String::from_utf8(status.output()?.stdout)?;
+        printed = e2e::status(lab, &[])?;
         Ok(printed.contains(text))
     })
     .await;

@@ -1,6 +1,6 @@
 //! Backups handled without their key: from a manifest, `kubectl holdfast` and the web UI.
 
-use super::operator::plugin;
+use super::operator::{plugin, wait_for_output};
 use super::web::User;
 use kubernetes::deployment::{deployment, rolled_out};
 use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
@@ -113,6 +113,12 @@ fn claim_is_backed_up_and_restored_without_the_key() {
     let listed: Vec<Value> = serde_json::from_str(listed).unwrap();
     assert_eq!(listed.len(), 2, "{listed:?}");
     let first = listed[0]["id"].as_str().unwrap();
+    let tenant = super::tenant::kubeconfig(cluster, &namespace);
+    wait_for_output(
+        cluster,
+        &format!("backup list --kubeconfig={}", tenant.path().display()),
+        first,
+    );
     shell(cluster, &namespace, "echo third >/data/note; sync");
 
     std::thread::scope(|scope| {

@@ -1,7 +1,10 @@
 //! A user with the role and the quota of examples/tenant.yaml. It gets no pod and no volume.
 
+use super::operator::wait_for_output;
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{TIMEOUT, poll};
+use serde_json::json;
+use tempfile::NamedTempFile;
 
 const NAME: &str = "holdfast-e2e-tenant";
 const TENANT: &str = include_str!("../../../../examples/tenant.yaml");
@@ -23,13 +26,25 @@ metadata:
 spec: {accessModes: [ReadWriteOnce], storageClassName: holdfast-single, resources: {requests: {storage: 32Mi}}}
 ";
 
+/// Gives the group `tenants` its role in `namespace`, and returns the kubeconfig of one of its members.
+pub fn kubeconfig(cluster: &Fixture, namespace: &Namespace) -> NamedTempFile {
+    namespace.apply(TENANT).unwrap();
+    let mut config = cluster.kubeconfig_of("anna").unwrap();
+    config["users"][0]["user"]["as-groups"] = json!(["tenants"]);
+    config["contexts"][0]["context"]["namespace"] = json!(namespace.name);
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, config.to_string()).unwrap();
+    file
+}
+
 #[test]
 fn tenant_is_held_to_its_role_and_quota() {
     let Some(cluster) = Fixture::find("tenant_is_held_to_its_role_and_quota") else { return };
     let namespace = Namespace::new(&cluster, NAME).unwrap();
-    namespace.apply(TENANT).unwrap();
+    let tenant = kubeconfig(&cluster, &namespace);
+    let as_tenant = format!("--kubeconfig={}", tenant.path().display());
     let create = |objects: &str| {
-        let arguments = ["--as=anna", "--as-group=tenants", "create", "-n", NAME, "-f", "-"];
+        let arguments = [&as_tenant, "create", "-f", "-"];
         cluster.kubectl_with(&arguments, objects).unwrap_or_else(|error| format!("{error:#}"))
     };
     // The role and the quota take effect after a moment.
@@ -51,4 +66,5 @@ fn tenant_is_held_to_its_role_and_quota() {
     let events = || cluster.kubectl(&["get", "events", "-n", NAME]).unwrap();
     let refused = poll(TIMEOUT, || events().contains("restore-for is only for").then_some(()));
     assert!(refused.is_some(), "{}", events());
+    wait_for_output(&cluster, &format!("why marked {as_tenant}"), "restore-for is only for");
 }

@@ -113,6 +113,8 @@ fn rbac_controls_reading_and_actions_on_the_web_page() {
     assert_eq!(viewer.get("overview").0, 200);
     assert_eq!(viewer.get("session").1["may_operate"], false);
 
+    assert!(viewer.get(&format!("pods/{NAME}/data")).1.to_string().contains("web-"));
+
     let volume_id = cluster.volume(NAME, "data").unwrap();
     let expand = json!({"action": "expand", "volume_id": volume_id, "size_bytes": 1 << 29});
     viewer.act(&expand, 403);

@@ -1,10 +1,10 @@
 //! Certificates are renewed, replaced after the loss of their CA, and reissued after they expire.
 
+use super::support::metrics;
 use kubernetes::fixture::{Fixture, Namespace, SYSTEM, now};
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
 use serde_json::{Value, json};
-use std::net::SocketAddr;
 use std::time::Duration;
 
 const NODES: &str = "daemonset/holdfast-node";
@@ -53,24 +53,12 @@ fn expiry(node: &Value) -> f64 {
 
 /// Checks that the current certificate in Prometheus' Secret can read the metrics.
 fn metrics_are_read(cluster: &Fixture) {
-    let node = cluster.nodes().unwrap().remove(0);
-    let read = poll(TIMEOUT, || {
-        let secret = cluster.get(&["secret/holdfast-metrics", "-n", SYSTEM]).ok()?;
-        let label = "app.kubernetes.io/component=web";
-        let pods = cluster.get(&["pods", "-n", SYSTEM, "-l", label]).ok()?;
-        let address =
-            SocketAddr::new(pods["items"][0]["status"]["podIP"].as_str()?.parse().ok()?, 7427);
-        let mut curl = format!(
-            "curl -s -m 20 --noproxy \\* --connect-to ::{address} https://metrics.holdfast.internal/metrics"
-        );
-        for (flag, key) in [("cacert", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")] {
-            curl += &format!(" --{flag} <(echo {} | base64 -d)", secret["data"][key]);
-        }
-        let output = cluster.on_node(&node, &format!("bash -c '{curl}'"));
-        // A user's own cluster may not allow running commands on its nodes.
-        output.is_none_or(|output| output.contains("holdfast_cluster_up 1")).then_some(())
-    });
-    read.expect("metrics, with the Secret's certificate");
+    // A user's own cluster may not allow running commands on its nodes.
+    if cluster.on_node(&cluster.nodes().unwrap()[0], "true").is_some() {
+        let read =
+            poll(TIMEOUT, || metrics(cluster)?.contains("holdfast_cluster_up 1").then_some(()));
+        read.expect("metrics, with the Secret's certificate");
+    }
 }
 
 /// Checks that the database keeps committing, without errors or restarts, while `what` runs.

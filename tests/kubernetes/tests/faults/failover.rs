@@ -3,6 +3,7 @@
 //! Failover times are printed but not checked. That Holdfast moved the pod, and not Kubernetes'
 //! eviction after five minutes, is shown by its taint and its Events.
 
+use super::support::{event, why_says};
 use kubernetes::drain::{Drain, GUARDS, wait_for_guards};
 use kubernetes::fixture::{FaultGuard, Fixture, Namespace, SYSTEM, now};
 use kubernetes::ledger::Ledger;
@@ -82,7 +83,11 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
     // The pod may have run on a node without a replica.
     let degraded = is_degraded(cluster, &namespace, &client);
     if degraded {
-        assert_health(cluster, &namespace, "ReplicasMissing", "1-of-2");
+        assert_labels(cluster, &namespace, "ReplicasMissing", "1-of-2");
+        // The claim's owner learns the cause from an Event.
+        let tenant = crate::everyday::tenant::kubeconfig(cluster, &namespace);
+        let as_tenant = format!("data-pg-0 --kubeconfig={}", tenant.path().display());
+        why_says(cluster, &as_tenant, &format!("down ({before})"));
     }
 
     // The drain selects only the guard, as on a node that has no other pod to evict.
@@ -99,7 +104,8 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
 
     cluster.wait_healthy(TIMEOUT).unwrap();
     if degraded {
-        assert_health(cluster, &namespace, "Healthy", "2-of-2");
+        assert_labels(cluster, &namespace, "Healthy", "2-of-2");
+        event(cluster, &namespace, "data-pg-0", "Healthy", "No finding");
     }
     let record = ledger.audit().unwrap();
     println!("{name}: {} rows acknowledged, 0 lost, 0 phantom", record.acknowledged.len());
@@ -124,17 +130,15 @@ fn node_in_sync(cluster: &Fixture, namespace: &Namespace, node: &str) -> String 
     replica["node_name"].as_str().unwrap().to_owned()
 }
 
-/// Checks that the health appears in the PersistentVolume's labels and in an Event of its claim.
-fn assert_health(cluster: &Fixture, namespace: &Namespace, health: &str, replicas: &str) {
-    let items = |arguments: &[&str]| cluster.get(arguments).ok()?["items"].as_array().cloned();
+/// Waits until the health appears in the PersistentVolume's labels.
+fn assert_labels(cluster: &Fixture, namespace: &Namespace, health: &str, replicas: &str) {
     let labels = format!("holdfast.dev/health={health},holdfast.dev/replicas={replicas}");
-    let reason = format!("involvedObject.name=data-pg-0,reason={health}");
-    let event = poll(TIMEOUT, || {
-        let volumes = items(&["pv", "-l", &labels])?;
-        volumes.iter().find(|volume| volume["spec"]["claimRef"]["namespace"] == *namespace.name)?;
-        items(&["events", "-n", &namespace.name, "--field-selector", &reason])?.pop()
+    let found = poll(TIMEOUT, || {
+        let volumes = cluster.get(&["pv", "-l", &labels]).ok()?;
+        let mut claims = volumes["items"].as_array()?.iter().map(|item| &item["spec"]["claimRef"]);
+        claims.any(|claim| claim["namespace"] == *namespace.name).then_some(())
     });
-    assert!(event.is_some(), "no volume with {labels}, or no event with {reason}");
+    assert!(found.is_some(), "no volume with {labels}");
 }
 
 /// Checks that Holdfast reported the failover in Events of the pod, the claim and the node.

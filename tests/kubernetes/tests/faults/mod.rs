@@ -4,6 +4,7 @@
 mod certificates;
 mod cloudnative_pg;
 mod devices;
+mod diagnosis;
 mod failover;
 mod kubevirt;
 mod maintenance;

@@ -1,5 +1,6 @@
 //! Administrative operations on Holdfast itself: update, uninstall and reinstall.
 
+use super::support::update_all_pods;
 use kubernetes::fixture::{Fixture, Namespace, SYSTEM};
 use kubernetes::postgres::{Postgres, Spec};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT};
@@ -20,12 +21,7 @@ fn an_update_of_all_nodes_does_not_disturb_the_database() {
     let bench = "touch /tmp/go; while [ -e /tmp/go ]; do pgbench -U postgres -n -c 2 -R 50 -T 5 || exit 1; done";
     let output = std::thread::scope(|scope| {
         let running = scope.spawn(|| postgres.exec(0, &["bash", "-c", bench]));
-        for object in lab::kubernetes::WORKLOADS {
-            cluster.kubectl(&["rollout", "restart", object, "-n", SYSTEM]).unwrap();
-            let status = ["rollout", "status", object, "-n", SYSTEM, KUBECTL_TIMEOUT];
-            cluster.kubectl(&status).unwrap();
-        }
-        cluster.wait_healthy(TIMEOUT).unwrap();
+        update_all_pods(&cluster);
         postgres.exec(0, &["rm", "/tmp/go"]).unwrap();
         running.join().unwrap().unwrap()
     });

@@ -4,7 +4,6 @@ use super::stage::{Expected, Stage};
 use anyhow::{Context as _, Result};
 use kubernetes::fixture::{Fixture, SYSTEM};
 use kubernetes::{TIMEOUT, poll};
-use serde_json::Value;
 use std::io::Write as _;
 use tempfile::NamedTempFile;
 
@@ -21,9 +20,7 @@ struct User {
 impl User {
     fn new(cluster: &Fixture, role: &str) -> Result<Self> {
         let name = format!("e2e-{role}");
-        let view = ["config", "view", "--minify", "--flatten", "-o", "json"];
-        let mut config: Value = serde_json::from_str(&cluster.kubectl(&view)?)?;
-        config["users"][0]["user"]["as"] = name.as_str().into();
+        let config = cluster.kubeconfig_of(&name)?;
         let mut kubeconfig = NamedTempFile::new()?;
         write!(kubeconfig, "{config}")?;
         let user = Self { cluster: cluster.clone(), name: name.clone(), kubeconfig };

@@ -3,8 +3,7 @@
 //! Each object is rebuilt from the allowed fields, because commands, environments and annotations can
 //! contain application secrets, and so can any field that Kubernetes adds later.
 
-use health::binding::handle;
-use health::kubernetes::{
+use super::{
     CLASS_ANNOTATION, DRIVER, MANAGER_LABEL, NAME_LABEL, Object, csi_source, has_own_label,
 };
 use k8s_openapi::api::core::v1::{
@@ -18,6 +17,7 @@ use resources::{BackupSchedule, BackupTarget, SnapshotSchedule, TargetSpec};
 use std::collections::BTreeMap;
 
 /// The allowed part of `object`; `None` for a kind that no diagnosis needs.
+#[must_use]
 pub fn reduce(object: Object, own_namespace: Option<&str>) -> Option<Object> {
     let mut metadata = reduce_metadata(object.metadata().clone());
     Some(match object {
@@ -108,7 +108,7 @@ fn reduce_pod_volume(volume: Volume) -> Volume {
 }
 
 fn reduce_volume(volume: PersistentVolume, metadata: ObjectMeta) -> PersistentVolume {
-    if handle(&volume).is_some() {
+    if csi_source(&volume).is_some_and(|source| source.driver == DRIVER) {
         return PersistentVolume { metadata, ..volume };
     }
     let csi = csi_source(&volume).map(|source| CSIPersistentVolumeSource {
@@ -159,6 +159,7 @@ fn reduce_event(event: Event, metadata: ObjectMeta) -> Event {
         last_timestamp: event.last_timestamp,
         event_time: event.event_time,
         series: event.series,
+        reporting_component: event.reporting_component,
         ..Default::default()
     }
 }

@@ -1,0 +1,55 @@
+//! The findings of `holdfast status` as series, on which the alerts are based.
+//!
+//! No label has a finding's evidence, because its figures would start a new series in each round.
+
+use super::text::{Labels, Text};
+use super::volumes;
+use health::{Finding, Health};
+use monitor::Report;
+use std::collections::BTreeSet;
+
+pub fn write(text: &mut Text, report: &Report) {
+    let help = "0 if the cluster is healthy, 1 if degraded, 2 if in danger, 3 if that is unknown.";
+    text.single("health", help, report.diagnosis.health as u8);
+
+    // Two findings may differ only in their evidence, and a series must be unique.
+    let mut series = BTreeSet::new();
+    for (index, root) in report.diagnosis.roots() {
+        series.insert(labels(report, root, report.diagnosis.harm(index)));
+        for effect in report.diagnosis.consequences(index) {
+            let cause = format!("{:?}", root.condition);
+            series.insert(labels(report, effect, effect.health).and("caused_by", &cause));
+        }
+    }
+    text.family("finding", "gauge", "Always 1: a finding of `holdfast status`.");
+    for labels in series {
+        text.sample("finding", &labels, 1);
+    }
+
+    text.family("volume_finding", "gauge", "Always 1: the worst finding about a volume.");
+    let worst = report.diagnosis.worst_by_volume();
+    for (labels, volume) in volumes::labelled(&report.seen.cluster.volumes) {
+        if let Some(finding) = worst.get(volume.volume_id.as_str()) {
+            text.sample("volume_finding", &described(&labels, finding, finding.health), 1);
+        }
+    }
+}
+
+fn labels(report: &Report, finding: &Finding, health: Health) -> Labels {
+    let mut labels = Labels::default();
+    if let Some(node) = report.node_name(finding) {
+        labels = labels.and("node", node);
+    }
+    let mut pools = report.seen.cluster.nodes.iter().flat_map(|node| &node.pools);
+    if let Some(pool) = pools.find(|pool| finding.pool.as_ref() == Some(&pool.pool_id)) {
+        labels = labels.and("pool", &pool.path);
+    }
+    described(&labels, finding, health).and("next", &finding.next)
+}
+
+fn described(labels: &Labels, finding: &Finding, health: Health) -> Labels {
+    labels
+        .and("condition", &format!("{:?}", finding.condition))
+        .and("health", health.name())
+        .and("symptom", finding.condition.cause().symptom)
+}

@@ -1,0 +1,63 @@
+//! Decides when a message becomes an Event.
+
+use crate::messages::{self, Message, Subject, Topic};
+use crate::report::Report;
+use core::time::Duration;
+use health::Health;
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+/// Kubernetes deletes an Event after an hour, so one that is still true is repeated.
+const REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
+/// The most Events of one round. The others follow in later rounds.
+const MAX_EVENTS: usize = 50;
+
+/// Remembers what was said. Every pod keeps one, so that any of them can take over.
+#[derive(Default)]
+pub struct Announcer {
+    /// The messages of the previous round.
+    previous: BTreeMap<Subject, Message>,
+    announced: BTreeMap<Subject, Announced>,
+}
+
+struct Announced {
+    topic: Topic,
+    at: Instant,
+}
+
+impl Announcer {
+    /// The Events to write after a round. A state must have lasted for two rounds, which hides a restart.
+    pub fn due(&mut self, report: &Report, now: Instant) -> Vec<(Subject, Message)> {
+        let current = messages::of_report(report);
+        let mut due = Vec::new();
+        for (subject, message) in &current {
+            let has_lasted =
+                self.previous.get(subject).is_some_and(|old| old.topic == message.topic);
+            let is_known = self.announced.get(subject).is_some_and(|announced| {
+                Some(announced.topic) == message.topic && now < announced.at + REPEAT_INTERVAL
+            });
+            if has_lasted && !is_known {
+                due.push((subject.clone(), message.clone()));
+            }
+        }
+        // Without a leader, findings are missing that have not ended.
+        if report.seen.leader_error.is_none() && report.diagnosis.health != Health::Unknown {
+            for subject in self.announced.keys() {
+                if !current.contains_key(subject) && !self.previous.contains_key(subject) {
+                    due.push((subject.clone(), Message::healthy()));
+                }
+            }
+        }
+        self.previous = current;
+        due.truncate(MAX_EVENTS);
+        due
+    }
+
+    /// Notes that an Event was written.
+    pub fn record(&mut self, subject: Subject, message: &Message, at: Instant) {
+        match message.topic {
+            Some(topic) => self.announced.insert(subject, Announced { topic, at }),
+            None => self.announced.remove(&subject),
+        };
+    }
+}

@@ -32,9 +32,12 @@ pub struct Arguments {
 
 csi_common::controller_settings! { Settings {
     /// Holdfast's namespace on Kubernetes, whose CA issues a read-only certificate in place of
-    /// --credentials. Findings then also become Events. Requires --node-name.
+    /// --credentials. Findings then also become Events. Requires --pod-name and --node-name.
     #[arg(long)]
     namespace: String,
+    /// Name of this pod. Only one pod writes the Events.
+    #[arg(long, value_name = "NAME")]
+    pod_name: String,
     /// Name of this node, for Events.
     #[arg(long, value_name = "NAME")]
     node_name: String,
@@ -118,9 +121,10 @@ async fn start(settings: Settings) -> Result<Client> {
     let installation = match kubernetes {
         Some((kubernetes, namespace)) => {
             let node = settings.node_name.clone().context("--namespace needs --node-name")?;
+            let pod = settings.pod_name.clone().context("--namespace needs --pod-name")?;
             let (publisher, published) = watch::channel(Published { kubernetes, view: None });
             supervise("view", failover::follow(client.clone(), node.clone(), publisher));
-            Some(Installation { published, namespace: namespace.clone(), node })
+            Some(Installation { published, namespace: namespace.clone(), pod, node })
         }
         None => None,
     };
@@ -157,7 +161,7 @@ fn serve_webhooks(
     installation: &Installation,
     client: &Client,
 ) {
-    let Installation { published, namespace, node } = installation;
+    let Installation { published, namespace, node, .. } = installation;
     let placement = Placement::new(published.clone(), node.clone());
     tokio::spawn(placement.clone().warn_about_new_pods());
     let service_name = format!("holdfast-placement.{namespace}.svc");

@@ -1726,6 +1726,7 @@ spec:
         - --endpoint=unix:///dev/shm/web.sock
         - --replicators=$(HOST_IP)
         - --namespace=holdfast-system
+        - --pod-name=$(POD_NAME)
         - --node-name=$(NODE_NAME)
         - --metrics=[::]:7427
         - --metrics-scheme=https
@@ -1737,6 +1738,7 @@ spec:
         - --web-certificate=/etc/holdfast-web
         - --log=info
         env:
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         resources: {"limits":{"memory":"512Mi"},"requests":{"cpu":"100m","memory":"32Mi"}}

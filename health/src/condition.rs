@@ -393,6 +393,13 @@ conditions! {
 }
 
 impl Condition {
+    /// Whether it is about a claim or a pod of a tenant, rather than about Holdfast. Only the first few
+    /// of those are reported.
+    #[must_use]
+    pub const fn is_about_workload(self) -> bool {
+        matches!(self, Self::ClaimStuck | Self::PodStuck)
+    }
+
     /// Whether it means that no in-sync replica can read some blocks of a volume.
     pub(crate) const fn is_about_loss(self) -> bool {
         matches!(self, Self::BlocksUnreadable | Self::BlocksLost)

@@ -51,13 +51,6 @@ impl Finding {
         }
     }
 
-    /// Whether it concerns a single claim and nothing else, so that the claim's owner may read it.
-    #[must_use]
-    pub fn is_about_one_claim(&self) -> bool {
-        let is_of_cluster = self.node.is_some() || self.pool.is_some();
-        !is_of_cluster && self.claims.len() == 1 && self.volumes.len() <= 1
-    }
-
     /// Makes it a finding about `node`.
     pub(crate) fn on(self, node: &client::api::Node) -> Self {
         Self { node: Some(node.node), ..self.naming("NODE", &node.name) }

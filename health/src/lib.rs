@@ -46,7 +46,7 @@ pub use condition::{Condition, Health};
 pub use contents::Contents;
 pub use damage::{describe_losses, describe_lost};
 pub use diagnosis::{Diagnosis, diagnose};
-pub use finding::{Finding, abridged};
+pub use finding::{Finding, MAX_NAMED, abridged};
 pub use installation::has_stuck_pods;
 pub use observation::{
     Observation, Progress, awaiting_failover, in_sync, label, size, used_percent,

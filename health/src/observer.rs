@@ -103,9 +103,14 @@ impl Observer {
         let busy = seen.progress.iter().map(|progress| progress.task.volume_id.clone());
         let unlisted: BTreeSet<String> =
             troubled.chain(busy).filter(|id| seen.volume(id).is_none()).collect();
-        let client = self.client.with_deadline(self.timeout / 10);
-        let found = join_all(unlisted.iter().map(|id| client.get_volume(id))).await;
-        seen.cluster.volumes.extend(found.into_iter().flatten());
+        let leader = seen.cluster.nodes.iter().find(|node| node.node == seen.cluster.leader);
+        // The leader has just answered, though slowly if its own disk is the problem.
+        if let Some(leader) = leader.filter(|_| !unlisted.is_empty())
+            && let Ok(client) = self.client_of(leader, Instant::now() + self.timeout / 2).await
+        {
+            let found = join_all(unlisted.iter().map(|id| client.get_volume(id))).await;
+            seen.cluster.volumes.extend(found.into_iter().flatten());
+        }
         seen
     }
 

@@ -14,8 +14,8 @@ mod tenant;
 mod tests;
 mod warnings;
 
-pub use stuck::has_waiting_objects;
 pub(crate) use stuck::stuck_objects;
+pub use stuck::{has_waiting_objects, waiting_namespaces};
 pub use tenant::{namespace_in, why_as_tenant};
 
 use crate::binding::handle;

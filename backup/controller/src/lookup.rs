@@ -4,6 +4,7 @@ use crate::api::{Api, Error, Result};
 use crate::mover::output::FoundBackup;
 use crate::mover::{Movers, State, Task};
 use client::api::ClusterView;
+use client::backup::ABSENCE_MARKER;
 use jiff::Timestamp;
 use k8s::Kind;
 use resources::meta::{annotation, created, name, uid};
@@ -88,10 +89,10 @@ pub async fn look_up(
             movers.start_within(MAX_LOOKUPS, &task, arguments).await.map(|()| Lookup::Running)
         }
         Ok(State::Running) => Ok(Lookup::Running),
-        Ok(State::Succeeded) => Ok(match movers.termination_message(&task).await? {
-            Some(absence) => Lookup::NoBackup(absence),
-            None => Lookup::Found(movers.output(&task).await),
-        }),
+        Ok(State::Succeeded) => match movers.termination_message(&task).await? {
+            Some(message) => absence(&message),
+            None => Ok(Lookup::Found(movers.output(&task).await)),
+        },
         Err(Error::Failed(message)) if !may_lack_repository && !has_had_repository(target) => {
             Err(Error::Failed(format!(
                 "{message}; if the directory is new, run `kubectl annotate backuptarget {} {NEW_ANNOTATION}=true`",
@@ -99,6 +100,14 @@ pub async fn look_up(
             )))
         }
         Err(error) => Err(error),
+    }
+}
+
+/// kubelet writes its own errors into a termination message too. No claim may start empty because of one.
+fn absence(message: &str) -> Result<Lookup> {
+    match message.strip_prefix(ABSENCE_MARKER) {
+        Some(absence) => Ok(Lookup::NoBackup(absence.to_owned())),
+        None => Err(Error::Failed(format!("the result of the lookup is unreadable: {message}"))),
     }
 }
 
@@ -133,6 +142,12 @@ mod tests {
     use super::*;
     use crate::testing::parse;
     use serde_json::{Value, json};
+
+    #[test]
+    fn only_the_movers_own_message_means_that_there_is_no_backup() {
+        assert!(matches!(absence(&format!("{ABSENCE_MARKER}none")), Ok(Lookup::NoBackup(_))));
+        assert!(absence("Error on reading termination log").is_err());
+    }
 
     #[test]
     fn missing_repository_counts_as_no_backup_only_in_a_new_target() {

@@ -2,8 +2,9 @@
 //! those, and so learns the id of a backup.
 
 use crate::api::{Api, Error, Result, revision};
-use resources::meta::{name, namespace};
+use resources::meta::{name, namespace, uid};
 use resources::{BackupListing, BackupSource, BackupTarget, ListingSpec, SourceStatus};
+use std::hash::{BuildHasher as _, RandomState};
 
 /// The most backups in one status. They are divided evenly among the claims.
 const MAX_BACKUPS: usize = 500;
@@ -14,30 +15,50 @@ const MAX_UPDATES: usize = 20;
 pub async fn update_all(api: &Api) -> Result<bool> {
     let (mut sources, targets) =
         tokio::try_join!(api.list::<BackupSource>(), api.list::<BackupTarget>())?;
+    // A refusal may have ended with a change of the namespace's labels.
     sources.retain(|source| {
-        source.status.as_ref().is_none_or(|status| status.revision != basis(source, &targets))
+        let status = source.status.as_ref().filter(|status| status.error.is_empty());
+        status.is_none_or(|status| status.revision != basis(source, &targets))
     });
     if sources.is_empty() {
         return Ok(false);
     }
+    // In a random order, those that keep failing do not starve the others.
+    let order = RandomState::new();
+    sources.sort_by_cached_key(|source| order.hash_one(uid(source)));
     let listings = api.list::<BackupListing>().await?;
+    let mut has_changed = false;
     for source in sources.iter().take(MAX_UPDATES) {
-        let mut status = SourceStatus { revision: basis(source, &targets), ..Default::default() };
-        match api.target(&source.spec.target, Some(namespace(source))).await {
-            Ok(target) => {
-                status.time = target.status.and_then(|status| status.listing.time);
-                status.listings = own_listings(source, &listings);
-            }
-            Err(Error::Failed(refusal)) => status.error = refusal,
-            Err(error) => return Err(error),
-        }
-        match api.set_status(source, status).await {
-            // A tenant has changed or deleted it, or another controller was faster.
-            Err(error) if error.has_status(404) || error.has_status(409) => {}
-            stored => stored?,
+        match update(api, source, basis(source, &targets), &listings).await {
+            Ok(is_changed) => has_changed |= is_changed,
+            // A tenant can cause this, and it must not fail the pass.
+            Err(error) => tracing::debug!(%error, source = name(source), "cannot list its backups"),
         }
     }
-    Ok(sources.len() > MAX_UPDATES)
+    Ok(has_changed && sources.len() > MAX_UPDATES)
+}
+
+/// Returns whether the status has changed.
+async fn update(
+    api: &Api,
+    source: &BackupSource,
+    revision: String,
+    listings: &[BackupListing],
+) -> Result<bool> {
+    let mut status = SourceStatus { revision, ..SourceStatus::default() };
+    match api.target(&source.spec.target, Some(namespace(source))).await {
+        Ok(target) => {
+            status.time = target.status.and_then(|status| status.listing.time);
+            status.listings = own_listings(source, listings);
+        }
+        Err(Error::Failed(refusal)) => status.error = refusal,
+        Err(error) => return Err(error),
+    }
+    if source.status.as_ref() == Some(&status) {
+        return Ok(false);
+    }
+    api.set_status(source, status).await?;
+    Ok(true)
 }
 
 /// Changes with the source, with its target, and whenever that has been listed.

@@ -9,6 +9,7 @@ use crate::output::Output;
 use crate::volume;
 use anyhow::{Context as _, Result};
 use backup::{Backup, Error, Manifest, OnDamage, Repository};
+use client::backup::ABSENCE_MARKER;
 use std::fs;
 use std::path::PathBuf;
 
@@ -93,7 +94,7 @@ pub fn download(
 ) -> Result<()> {
     match (try_download(options, arguments, output), &arguments.absence_file) {
         (Err(error), Some(file)) if matches!(error.downcast_ref(), Some(Error::NoBackup(_))) => {
-            fs::write(file, error.to_string()).context("--absence-file")
+            fs::write(file, format!("{ABSENCE_MARKER}{error}")).context("--absence-file")
         }
         (result, _) => result,
     }

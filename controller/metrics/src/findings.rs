@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 pub fn write(text: &mut Text, report: &Report) {
     let help = "0 if the cluster is healthy, 1 if degraded, 2 if in danger, 3 if that is unknown.";
     text.single("health", help, report.diagnosis.health as u8);
+    let help = "Whether the diagnosis has everything; 0 while Kubernetes does not answer.";
+    text.single("diagnosis_complete", help, u8::from(report.left_out.is_none()));
 
     // Two findings may differ only in their evidence, and a series must be unique.
     let mut series = BTreeSet::new();

@@ -3,7 +3,6 @@
 use crate::messages::{self, Message, Subject, Topic};
 use crate::report::Report;
 use core::time::Duration;
-use health::Health;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -40,12 +39,10 @@ impl Announcer {
                 due.push((subject.clone(), message.clone()));
             }
         }
-        // Without a leader, findings are missing that have not ended.
-        if report.seen.leader_error.is_none() && report.diagnosis.health != Health::Unknown {
-            for subject in self.announced.keys() {
-                if !current.contains_key(subject) && !self.previous.contains_key(subject) {
-                    due.push((subject.clone(), Message::healthy()));
-                }
+        for (subject, announced) in &self.announced {
+            let is_gone = !current.contains_key(subject) && !self.previous.contains_key(subject);
+            if is_gone && !report.may_hide(announced.topic.root) {
+                due.push((subject.clone(), Message::over(announced.topic)));
             }
         }
         self.previous = current;

@@ -5,8 +5,8 @@ use crate::listing::Listing;
 use crate::messages::{self, Subject};
 use crate::report::Report;
 use health::binding::unbound;
-use health::kubernetes::{DIAGNOSIS_REPORTER, Kubernetes, node_name};
-use health::why::has_waiting_objects;
+use health::kubernetes::{DIAGNOSIS_REPORTER, Kubernetes};
+use health::why::waiting_namespaces;
 use health::{Observation, Observer, has_stuck_pods};
 use k8s::{CallError, EventSpec, EventTarget, PodId, Published, Refusals};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
@@ -17,8 +17,8 @@ use std::collections::BTreeSet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The pods of this many namespaces are listed to name the users of the claims that a finding concerns.
-const MAX_NAMESPACES: usize = 8;
+/// The most namespaces whose Events, and likewise whose pods, one round lists.
+const MAX_NAMESPACES: usize = 32;
 
 /// Holdfast's installation on Kubernetes, as one `holdfast-web` pod sees it.
 pub struct Installation {
@@ -26,7 +26,9 @@ pub struct Installation {
     pub published: watch::Receiver<Published>,
     /// Holdfast's namespace.
     pub namespace: String,
-    /// The name of this pod's node.
+    /// The name of this pod.
+    pub pod: String,
+    /// The name of its node.
     pub node: String,
 }
 
@@ -76,8 +78,13 @@ impl Installation {
         let mut kubernetes = listing.essentials().await?;
         let mut seen = Observation { refused_pods, ..observer.observe().await };
         suspects.confirm(&mut seen, &kubernetes);
-        if has_waiting_objects(&kubernetes) || has_stuck_pods(&seen, &kubernetes) {
-            listing.add_warnings(&mut kubernetes).await?;
+        let waiting = waiting_namespaces(&kubernetes).into_iter().take(MAX_NAMESPACES);
+        let mut namespaces: BTreeSet<String> = waiting.map(str::to_owned).collect();
+        if has_stuck_pods(&seen, &kubernetes) {
+            namespaces.insert(self.namespace.clone());
+        }
+        for namespace in &namespaces {
+            listing.add_warnings(&mut kubernetes, namespace).await?;
         }
 
         let mut report = Report::new(seen, kubernetes);
@@ -88,7 +95,10 @@ impl Installation {
             return Ok(report);
         }
         for namespace in namespaces.into_iter().take(MAX_NAMESPACES) {
-            listing.add_pods(&mut report.kubernetes, namespace).await?;
+            // These only name the users of the claims.
+            if listing.add_pods(&mut report.kubernetes, namespace).await.is_err() {
+                break;
+            }
         }
         Ok(Report::new(report.seen, report.kubernetes))
     }
@@ -97,7 +107,7 @@ impl Installation {
     pub(crate) async fn announce(&self, announcer: &mut Announcer, report: &Report) {
         let Some(speaker) = messages::speaker(report) else { return };
         for (subject, message) in announcer.due(report, Instant::now()) {
-            if node_name(speaker) == self.node
+            if name(speaker) == self.pod
                 && let Some(target) = target(&subject, &report.kubernetes, speaker)
             {
                 let spec = EventSpec {
@@ -108,7 +118,10 @@ impl Installation {
                 };
                 if let Err(error) = self.emit(&spec).await {
                     tracing::warn!(%error, subject = %spec.subject, "cannot announce a finding");
-                    return;
+                    // A namespace that is being deleted refuses Events, and must not hold up the others.
+                    if error.code() != Some(403) {
+                        return;
+                    }
                 }
             }
             announcer.record(subject, &message, Instant::now());
@@ -130,7 +143,7 @@ impl Installation {
 /// `None` if the object does not exist in Kubernetes.
 fn target(subject: &Subject, kubernetes: &Kubernetes, speaker: &Pod) -> Option<EventTarget> {
     Some(match subject {
-        Subject::Cluster => EventTarget::Pod(PodId {
+        Subject::Cluster(_) => EventTarget::Pod(PodId {
             namespace: namespace(speaker).into(),
             name: name(speaker).into(),
             uid: uid(speaker).into(),

@@ -1,7 +1,7 @@
 //! Lists the Kubernetes objects of a diagnosis.
 //!
-//! All lists come from the API server's cache. Only a few of a cluster's pods are listed, because all of
-//! them may not fit into this process's memory.
+//! The API server answers from its cache, except for Events. Pods and Events are listed only where they
+//! are needed, because all of them may not fit into this process's memory.
 
 use health::kubernetes::{Kind, Kubernetes, LABEL, Object, reduce};
 use k8s::CallError;
@@ -38,8 +38,12 @@ impl Listing<'_> {
         Ok(found)
     }
 
-    pub async fn add_warnings(&self, found: &mut Kubernetes) -> Result<(), CallError> {
-        self.add::<Event>(found, "", ListParams::default().fields("type=Warning")).await
+    pub async fn add_warnings(
+        &self,
+        found: &mut Kubernetes,
+        namespace: &str,
+    ) -> Result<(), CallError> {
+        self.add::<Event>(found, namespace, ListParams::default().fields("type=Warning")).await
     }
 
     pub async fn add_pods(&self, found: &mut Kubernetes, namespace: &str) -> Result<(), CallError> {

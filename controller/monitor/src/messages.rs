@@ -1,19 +1,19 @@
-//! Words a diagnosis as Events: one for each node and claim that it concerns, and one for the rest.
+//! Words a diagnosis as Events: one for each node and claim that it concerns, and one for each other cause.
 //!
-//! An object hears only of its worst root cause, so its newest Event is its present state.
+//! A node or a claim hears only of its worst finding, so its newest Event is its present state.
 
 use crate::report::Report;
 use health::kubernetes::{COMPONENT_LABEL, has_own_label, node_name, pod_condition};
 use health::{Condition, Finding};
 use k8s_openapi::api::core::v1::Pod;
 use resources::meta::{label, name};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What an Event is about. Those that come first are announced first.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
-    /// No particular node or claim.
-    Cluster,
+    /// A root cause that is on no particular node.
+    Cluster(Condition),
     Node(String),
     /// `namespace/name`.
     Claim(String),
@@ -22,7 +22,7 @@ pub enum Subject {
 /// Identifies what a message says, apart from figures that keep changing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Topic {
-    root: Condition,
+    pub root: Condition,
     node: Option<u64>,
     /// What the root cause does to the subject.
     effect: Condition,
@@ -36,8 +36,9 @@ pub struct Message {
 }
 
 impl Message {
-    pub fn healthy() -> Self {
-        Self { topic: None, text: "No finding concerns it any more.".into() }
+    /// Says that the `last` finding of a subject has ended.
+    pub fn over(last: Topic) -> Self {
+        Self { topic: None, text: format!("This is over: {}", last.root.cause().symptom) }
     }
 
     /// The name of the root cause's condition, or `Healthy`.
@@ -73,16 +74,22 @@ impl Message {
 pub fn of_report(report: &Report) -> BTreeMap<Subject, Message> {
     let mut messages = BTreeMap::new();
     for (index, root) in report.diagnosis.roots() {
-        let owner = match report.node_name(root) {
-            Some(node) => Subject::Node(node.to_owned()),
-            None if root.is_about_one_claim() => Subject::Claim(root.claims[0].clone()),
-            None => Subject::Cluster,
+        let owner = match (report.node_name(root), &root.claims[..]) {
+            (_, [claim, ..]) if root.condition.is_about_workload() => Subject::Claim(claim.clone()),
+            (Some(node), _) => Subject::Node(node.to_owned()),
+            (None, _) => Subject::Cluster(root.condition),
         };
         messages.entry(owner).or_insert_with(|| Message::complete(root));
+        // The claims of a root cause include those of its consequences.
+        let mut told = BTreeSet::new();
         for effect in report.diagnosis.consequences(index).chain([root]) {
-            for claim in &effect.claims {
-                let entry = messages.entry(Subject::Claim(claim.clone()));
-                entry.or_insert_with(|| Message::general(report, root, effect));
+            for claim in effect.claims.iter().filter(|claim| told.insert(*claim)) {
+                let message = Message::general(report, root, effect);
+                let known =
+                    messages.entry(Subject::Claim(claim.clone())).or_insert(message.clone());
+                if known.topic.is_some_and(|topic| effect.condition < topic.effect) {
+                    *known = message;
+                }
             }
         }
     }

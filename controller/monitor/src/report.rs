@@ -1,7 +1,7 @@
 //! The result of one round.
 
 use health::kubernetes::Kubernetes;
-use health::{Condition, Diagnosis, Finding, Observation, diagnose};
+use health::{Condition, Diagnosis, Finding, MAX_NAMED, Observation, diagnose};
 
 /// A diagnosis with its input.
 #[derive(Debug)]
@@ -33,8 +33,16 @@ impl Report {
     /// Whether an observation must list all volumes for [`Self::diagnose_again`] to find everything.
     #[must_use]
     pub fn needs_all_volumes(&self) -> bool {
-        let mut conditions = self.diagnosis.findings.iter().map(|finding| finding.condition);
-        conditions.any(|condition| matches!(condition, Condition::ClaimStuck | Condition::PodStuck))
+        self.diagnosis.findings.iter().any(|finding| finding.condition.is_about_workload())
+    }
+
+    /// Whether a finding with this condition may be missing, although it has not ended.
+    pub(crate) fn may_hide(&self, condition: Condition) -> bool {
+        let conditions = || self.diagnosis.findings.iter().map(|finding| finding.condition);
+        let is_abridged = conditions().filter(|other| *other == condition).count() >= MAX_NAMED;
+        self.seen.leader_error.is_some()
+            || conditions().any(|other| other <= Condition::NoLeader)
+            || (condition.is_about_workload() && is_abridged)
     }
 
     /// Adds what this round has learned from Kubernetes to a `newer` observation, and diagnoses that.

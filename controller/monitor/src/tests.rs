@@ -59,7 +59,7 @@ fn round(announcer: &mut Announcer, seen: &Observation, now: Instant) -> Vec<Str
     for (subject, message) in announcer.due(&Report::new(seen.clone(), Kubernetes::default()), now)
     {
         let name = match &subject {
-            Subject::Cluster => "cluster",
+            Subject::Cluster(_) => "cluster",
             Subject::Node(name) | Subject::Claim(name) => name,
         };
         events.push(format!("{name} {}: {}", message.reason(), message.text));
@@ -111,6 +111,19 @@ fn each_claim_hears_of_its_cause_and_of_no_other_claim() {
     for event in &events[1..] {
         assert!(event.contains("in sync") && event.ends_with("a node is down (n2)"), "{event}");
         assert_eq!(event.matches("tenant").count(), 1, "{event}");
+    }
+}
+
+#[test]
+fn claim_hears_of_its_own_worst_finding() {
+    let mut seen = with_n2_down(&["a/only-on-n2".to_owned(), "b/failed".to_owned()]);
+    seen.cluster.volumes[0].replicas.remove(0);
+    seen.cluster.volumes[1].failed = true;
+    let mut announcer = Announcer::default();
+    round(&mut announcer, &seen, Instant::now());
+    let events = round(&mut announcer, &seen, Instant::now());
+    for head in ["a/only-on-n2 NodeDown: no in-sync replica", "b/failed VolumeFailed"] {
+        assert!(events.iter().any(|event| event.starts_with(head)), "{head}: {events:?}");
     }
 }
 

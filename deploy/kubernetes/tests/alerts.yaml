@@ -41,7 +41,8 @@ tests:
   - {series: 'holdfast_health', values: 2+0x12}
   - series: 'holdfast_volume_finding{volume="pvc-1",namespace="shop",persistentvolumeclaim="db",health="in danger",symptom="I/O is paused"}'
     values: 1+0x12
-  - {series: 'holdfast_volume_finding{volume="short",health="degraded"}', values: 1+0x12}
+  - {series: 'holdfast_volume_finding{volume="short",health="degraded",condition="UnderReplicated"}', values: 1+0x5 stale}
+  - {series: 'holdfast_volume_finding{volume="short",health="degraded",condition="JobStalled"}', values: _x6 1+0x6}
   - {series: 'holdfast_volume_finding{volume="rebuilt",health="degraded"}', values: 1+0x8 stale}
   promql_expr_test:
   - expr: *firing
@@ -53,7 +54,7 @@ tests:
   - alertname: HoldfastVolumeInDanger
     eval_time: 2m
     exp_alerts:
-    - exp_labels: {severity: critical, volume: pvc-1, namespace: shop, persistentvolumeclaim: db, symptom: I/O is paused}
+    - exp_labels: {severity: critical, volume: pvc-1, namespace: shop, persistentvolumeclaim: db}
       exp_annotations:
         summary: 'Volume shop/db: I/O is paused.'
         description: Run `holdfast why` with this name.
@@ -83,14 +84,26 @@ tests:
     - {value: 1, labels: '{alertname="HoldfastDiskErrors",node="failing"}'}
     - {value: 1, labels: '{alertname="HoldfastDiskErrors",node="rotting"}'}
 
-- name: a new node learns the term
+- name: gaps in the diagnosis, while a new node learns the term
   interval: 1m
   input_series:
   - {series: 'holdfast_health', values: 0+0x12}
+  - {series: 'holdfast_diagnosis_complete', values: 0+0x12}
+  - {series: 'holdfast_volume_oldest_request_seconds{volume="hung"}', values: 0+0x11 45}
+  - {series: 'holdfast_volume_oldest_request_seconds{volume="slow"}', values: 3+0x12}
+  - {series: 'holdfast_node_up{node="silent"}', values: 1+0x12}
+  - {series: 'holdfast_node_scrape_success{node="silent"}', values: 0+0x12}
+  - {series: 'holdfast_node_up{node="down"}', values: 0+0x12}
+  - {series: 'holdfast_node_scrape_success{node="down"}', values: 0+0x12}
   - {series: 'holdfast_raft_term{node="healthy"}', values: 40 41+0x11}
   - {series: 'holdfast_raft_term{node="new"}', values: 0 41+0x11}
   promql_expr_test:
-  - {expr: *firing, eval_time: 12m, exp_samples: []}
+  - expr: *firing
+    eval_time: 12m
+    exp_samples:
+    - {value: 1, labels: '{alertname="HoldfastDiagnosisIncomplete"}'}
+    - {value: 1, labels: '{alertname="HoldfastVolumeStalled",volume="hung"}'}
+    - {value: 1, labels: '{alertname="HoldfastNodeNotScraped",node="silent"}'}
 
 - name: no leader, then no exporter
   interval: 1m

@@ -11,12 +11,15 @@ use crate::table;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use resources::Resource;
-use resources::meta::{created, full_name};
+use resources::meta::{created, full_name, namespace};
+use std::collections::BTreeSet;
 
 /// Errors are normal for this long after an object was created, while Kubernetes retries.
 const CLAIM_GRACE_MS: i64 = 20_000;
 /// The pod that a new one replaces may take 30 s to stop.
 const POD_GRACE_MS: i64 = 60_000;
+/// Examining one object searches all others.
+const MAX_EXAMINED: usize = 500;
 /// A tenant can write the Events that an explanation quotes.
 const MAX_TEXT: usize = 400;
 /// What passes by itself, or has nothing to do with Holdfast.
@@ -34,8 +37,25 @@ const HARMLESS: [Cause; 8] = [
 /// Whether a diagnosis needs the Events of claims and pods, and all volumes.
 #[must_use]
 pub fn has_waiting_objects(kubernetes: &Kubernetes) -> bool {
-    kubernetes.all().any(|claim| is_waiting(kubernetes, claim))
-        || kubernetes.all().any(|pod| pod_phase(pod) == "Pending" && claims(pod).next().is_some())
+    !waiting_namespaces(kubernetes).is_empty()
+}
+
+/// The namespaces whose Events a diagnosis needs.
+#[must_use]
+pub fn waiting_namespaces(kubernetes: &Kubernetes) -> BTreeSet<&str> {
+    waiting_claims(kubernetes)
+        .map(namespace)
+        .chain(waiting_pods(kubernetes).map(namespace))
+        .collect()
+}
+
+fn waiting_claims(kubernetes: &Kubernetes) -> impl Iterator<Item = &Claim> {
+    kubernetes.all().filter(|claim| is_waiting(kubernetes, claim)).take(MAX_EXAMINED)
+}
+
+fn waiting_pods(kubernetes: &Kubernetes) -> impl Iterator<Item = &Pod> {
+    let pending = kubernetes.all().filter(|pod| pod_phase(pod) == "Pending");
+    pending.filter(|pod| claims(pod).next().is_some()).take(MAX_EXAMINED)
 }
 
 fn has_error(claim: &Claim) -> bool {
@@ -65,8 +85,9 @@ pub(crate) fn stuck_objects(
     if case.unverified().is_some() || !lists_all {
         return Vec::new();
     }
-    let claims = kubernetes.all().filter_map(|claim| case.stuck_claim(claim)).take(MAX_NAMED);
-    let pods = kubernetes.all().filter_map(|pod| case.stuck_pod(pod)).take(MAX_NAMED);
+    let claims =
+        waiting_claims(kubernetes).filter_map(|claim| case.stuck_claim(claim)).take(MAX_NAMED);
+    let pods = waiting_pods(kubernetes).filter_map(|pod| case.stuck_pod(pod)).take(MAX_NAMED);
     claims.chain(pods).collect()
 }
 
@@ -77,7 +98,7 @@ impl Case<'_> {
     }
 
     fn stuck_claim(&self, claim: &Claim) -> Option<Finding> {
-        if !is_waiting(self.kubernetes, claim) || !self.is_older(claim, CLAIM_GRACE_MS) {
+        if !self.is_older(claim, CLAIM_GRACE_MS) {
             return None;
         }
         let name = full_name(claim);
@@ -89,7 +110,7 @@ impl Case<'_> {
     }
 
     fn stuck_pod(&self, pod: &Pod) -> Option<Finding> {
-        if pod_phase(pod) != "Pending" || !self.is_older(pod, POD_GRACE_MS) {
+        if !self.is_older(pod, POD_GRACE_MS) {
             return None;
         }
         let mut ours = Vec::new();

@@ -405,6 +405,15 @@ impl Fault {
     /// # Errors
     /// If a step fails.
     pub async fn undo(&self, lab: &Lab, nodes: &[u64]) -> Result<()> {
+        self.repair(lab, nodes).await?;
+        (1..=lab.nodes).try_for_each(|node| lab.start(node))
+    }
+
+    /// Like [`Self::undo`], but it starts no daemon that has ended.
+    ///
+    /// # Errors
+    /// If a step fails.
+    pub async fn repair(&self, lab: &Lab, nodes: &[u64]) -> Result<()> {
         for node in nodes {
             match self.kind {
                 FaultKind::Cut(_) => lab.heal(*node)?,
@@ -434,9 +443,6 @@ impl Fault {
                 | FaultKind::BadSector(_)
                 | FaultKind::Rot(_) => {}
             }
-        }
-        for node in 1..=lab.nodes {
-            lab.start(node)?;
         }
         Ok(())
     }

@@ -33,6 +33,8 @@ pub const EXIT_INVALID: u8 = 2;
 pub const EXIT_MISSED_CHANGES: u8 = 3;
 /// The exit status of a data mover that has read the target, and found no backup of its claim.
 pub const EXIT_NO_BACKUP: u8 = 4;
+/// Begins the text that `holdfast backup download --absence-file` writes in that case.
+pub const ABSENCE_MARKER: &str = "absent: ";
 
 /// The key that sorts the snapshots of one volume, oldest first. The time decides only among those from
 /// before cluster version 3.

@@ -20,8 +20,11 @@ groups:
       description: >-
         {{ with printf "holdfast:root_cause{condition=%q,node=%q,pool=%q}" $labels.condition $labels.node $labels.pool | query -}}
         {{ . | first | label "next" }} {{ end }}`holdfast status` shows the evidence and the claims.
+  # It has any health, so that a cause whose harm comes and goes does not keep starting over.
   - alert: HoldfastDegraded
-    expr: max by (condition, symptom, node, pool) (holdfast:root_cause{health="degraded",condition!~"ClaimStuck|PodStuck"})
+    expr: |
+      max by (condition, symptom, node, pool) (holdfast:root_cause{condition!~"ClaimStuck|PodStuck"})
+      unless on (condition, node, pool) ALERTS{alertname="HoldfastInDanger",alertstate="firing"}
     for: 5m
     labels: {severity: warning}
     annotations: *finding
@@ -40,18 +43,22 @@ groups:
       description: Run `holdfast status` to see their claims, and `holdfast why` with one of them.
   # These two have the claim's labels, so that they can be routed to its owner.
   - alert: HoldfastVolumeInDanger
-    expr: max by (volume, namespace, persistentvolumeclaim, condition, symptom) (holdfast_volume_finding{health="in danger"})
+    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_finding{health="in danger"})
     for: 1m
     labels: {severity: critical}
     annotations: &volume
-      summary: 'Volume {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.persistentvolumeclaim $labels.volume }}: {{ $labels.symptom }}.'
+      summary: >-
+        Volume {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.persistentvolumeclaim $labels.volume }}:
+        {{ with printf "holdfast_volume_finding{volume=%q}" $labels.volume | query }}{{ . | first | label "symptom" }}{{ end }}.
       description: Run `holdfast why` with this name.
   - alert: HoldfastVolumeDegraded
-    expr: max by (volume, namespace, persistentvolumeclaim, condition, symptom) (holdfast_volume_finding{health="degraded"})
+    expr: |
+      max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_finding)
+      unless on (volume) ALERTS{alertname="HoldfastVolumeInDanger",alertstate="firing"}
     for: 10m
     labels: {severity: warning}
     annotations: *volume
-# What a diagnosis of the present cannot see: trends, and its own absence.
+# What a diagnosis of the present cannot see: trends, and its own gaps.
 - name: holdfast
   rules:
   - alert: HoldfastPoolFillingUp
@@ -80,6 +87,26 @@ groups:
     annotations:
       summary: There were more than five Raft elections in 15 minutes.
       description: Check the voters for packet loss, slow disks under their data directories, and CPU starvation.
+  - alert: HoldfastVolumeStalled
+    expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_oldest_request_seconds) > 30
+    labels: {severity: critical}
+    annotations:
+      summary: A request to volume {{ $labels.volume }} has waited for more than 30 s.
+      description: Run `holdfast why` with this name. If it finds no cause, save `holdfast support` and report it.
+  - alert: HoldfastNodeNotScraped
+    expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: Node {{ $labels.node }} is up, but its metrics cannot be collected.
+      description: Alerts about the trends of its pools and disks cannot fire. Check that holdfast-web can reach its port 7420.
+  - alert: HoldfastDiagnosisIncomplete
+    expr: max(holdfast_diagnosis_complete) == 0
+    for: 10m
+    labels: {severity: warning}
+    annotations:
+      summary: No holdfast-web pod can list Kubernetes' objects.
+      description: Findings about pods, claims and backup targets raise no alert, and no finding becomes an Event. Read the pods' logs.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_health)
     for: 5m

@@ -17,6 +17,7 @@ metadata:
         - --endpoint=unix:///dev/shm/web.sock
         - --replicators=$(HOST_IP)
         - --namespace={{ .Release.Namespace }}
+        - --pod-name=$(POD_NAME)
         - --node-name=$(NODE_NAME)
         - --metrics=[::]:7427
         - --metrics-scheme={{ .Values.monitoring.scheme }}
@@ -33,6 +34,7 @@ metadata:
         - --web-certificate=/etc/holdfast-web
         - --log={{ .Values.log }}
         env:
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
         - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
         - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
         resources: {{ include "holdfast.resources" (list .Values.resources.web 1) }}

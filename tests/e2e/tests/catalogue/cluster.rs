@@ -40,11 +40,20 @@ impl Injury {
     /// Whether the first root cause in `findings` sends an administrator to this node, with the right step.
     fn is_repaired_after(self, findings: &[Value]) -> bool {
         let Some(root) = findings.first() else { return false };
-        let consequences = findings.iter().filter(|finding| finding["caused_by"] == 0);
-        let mut texts = consequences.chain([root]).map(|finding| finding["text"].to_string());
-        let is_named =
-            self.is_of_switch() || texts.any(|text| text.contains(&format!("n{}", self.node)));
-        is_named && is_repaired_by(self.kind, root["next"].as_str().unwrap_or_default())
+        let next = root["next"].as_str().unwrap_or_default();
+        let name = self.node_name();
+        // Some advice names no node, and refers to those in the evidence.
+        let is_named = if ["n1", "n2", "n3"].iter().any(|any| next.contains(any)) {
+            next.contains(&name)
+        } else {
+            let consequences = findings.iter().filter(|finding| finding["caused_by"] == 0);
+            consequences.chain([root]).any(|finding| finding["text"].to_string().contains(&name))
+        };
+        (is_named || self.is_of_switch()) && is_repaired_by(self.kind, &name, next)
+    }
+
+    fn node_name(self) -> String {
+        format!("n{}", self.node)
     }
 }
 
@@ -128,8 +137,9 @@ impl Cluster {
             let first = self.findings()?.first().cloned().unwrap_or_default();
             match expected(injury.kind) {
                 Expected::Cause { condition, evidence, .. } => {
+                    let evidence = evidence.replace("NODE", &injury.node_name());
                     if first["condition"] == condition
-                        && first["text"].to_string().contains(evidence)
+                        && first["text"].to_string().contains(&evidence)
                     {
                         println!("{}: {:.0?}: {}", injury.fault(), start.elapsed(), first["text"]);
                         return Ok(());
@@ -158,7 +168,10 @@ impl Cluster {
                     since.elapsed(),
                     findings[0]["next"]
                 );
-                injury.fault().undo(&self.lab, &[injury.node]).await?;
+                injury.fault().repair(&self.lab, &[injury.node]).await?;
+                if !injury.is_of_switch() {
+                    self.lab.start(injury.node)?;
+                }
                 since = Instant::now();
             } else if since.elapsed() > LIMIT {
                 bail!("no advice repairs {remaining:?}:\n{}", e2e::status(&self.lab, &[])?);

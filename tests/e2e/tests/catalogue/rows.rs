@@ -1,4 +1,4 @@
-//! What `holdfast status` must say about each fault of the soak tests, if it hits n2.
+//! What `holdfast status` must say about each fault of the soak tests. `NODE` stands for the node that it hits.
 
 use lab::daemons::{CSI_CONTROLLER, CSI_NODE, FD_STORE};
 use lab::layout::DATA_PORT;
@@ -33,21 +33,21 @@ pub fn expected(fault: FaultKind) -> Expected {
         | FaultKind::PowerCut
         | FaultKind::TornSector
         | FaultKind::Freeze
-        | FaultKind::FreezeAll => cause("NodeDown", "n2", "Start n2 or its replicator"),
-        FaultKind::Cut(Cut::Port(DATA_PORT)) => cause("DataPathBroken", "n2", "allow TCP"),
-        FaultKind::Cut(_) => cause("NodePartitioned", "n2", "Repair the network"),
+        | FaultKind::FreezeAll => cause("NodeDown", "NODE", "Start NODE or its replicator"),
+        FaultKind::Cut(Cut::Port(DATA_PORT)) => cause("DataPathBroken", "NODE", "allow TCP"),
+        FaultKind::Cut(_) => cause("NodePartitioned", "NODE", "Repair the network"),
         FaultKind::Switch(Switch::Off | Switch::Silent) => {
             cause("NoLeader", "3 of 3 voters respond", "Repair the network")
         }
-        FaultKind::MtuMismatch => cause("MtuMismatch", "n2", "Set the same MTU"),
-        FaultKind::LossyLink => cause("LinkLossy", "to n2 loses", "switch ports of n2"),
-        FaultKind::DistantLink => cause("LinkSlow", "to n2 takes", "route to n2"),
-        FaultKind::DiskErrors => cause("PoolFailed", "n2", "reconnect the disk"),
-        FaultKind::DiskHangs => cause("DiskStalled", "n2 has not answered", "check the disk"),
-        FaultKind::DiskDrags => cause("DiskSlow", "n2 takes", "Check the disk of n2"),
-        FaultKind::Full => cause("PoolFull", "n2", "delete volumes"),
-        FaultKind::Clock { .. } => cause("ClockWrong", "n2 is", "Set the clock of n2"),
-        FaultKind::Copied => cause("NodeDuplicated", "n2", "Stop the refused replicator"),
+        FaultKind::MtuMismatch => cause("MtuMismatch", "NODE", "Set the same MTU"),
+        FaultKind::LossyLink => cause("LinkLossy", "to NODE loses", "switch ports of NODE"),
+        FaultKind::DistantLink => cause("LinkSlow", "to NODE takes", "route to NODE"),
+        FaultKind::DiskErrors => cause("PoolFailed", "NODE", "reconnect the disk"),
+        FaultKind::DiskHangs => cause("DiskStalled", "NODE has not answered", "check the disk"),
+        FaultKind::DiskDrags => cause("DiskSlow", "NODE takes", "Check the disk of NODE"),
+        FaultKind::Full => cause("PoolFull", "NODE", "delete volumes"),
+        FaultKind::Clock { .. } => cause("ClockWrong", "NODE is", "Set the clock of NODE"),
+        FaultKind::Copied => cause("NodeDuplicated", "NODE", "Stop the refused replicator"),
         FaultKind::SlowDisk | FaultKind::SlowLink | FaultKind::Switch(Switch::On) => {
             Expected::Healthy
         }
@@ -55,9 +55,9 @@ pub fn expected(fault: FaultKind) -> Expected {
     }
 }
 
-/// Whether an administrator who follows `printed` advice repairs `fault`. Beside another fault, it may be
-/// the advice of a more general condition.
-pub fn is_repaired_by(fault: FaultKind, printed: &str) -> bool {
+/// Whether an administrator who follows `printed` advice repairs `fault` on `node`. Beside another
+/// fault, it may be the advice of a more general condition.
+pub fn is_repaired_by(fault: FaultKind, node: &str, printed: &str) -> bool {
     let Expected::Cause { condition, advice, .. } = expected(fault) else { return false };
     let general: &[&str] = match (condition, fault) {
         ("NodeDown", _) => &["Bring back the missing voters"],
@@ -66,5 +66,5 @@ pub fn is_repaired_by(fault: FaultKind, printed: &str) -> bool {
         }
         _ => &[],
     };
-    general.iter().chain([&advice]).any(|step| printed.contains(step))
+    general.iter().chain([&advice]).any(|step| printed.contains(&step.replace("NODE", node)))
 }

@@ -53,8 +53,10 @@ const ROWS: [Row; 6] = [
         repair: Some("kubectl -n holdfast-system delete quota jobs"),
     },
     Row {
-        mistake: "echo '{apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget, metadata: {name: typo}, \
-                  spec: {secretName: missing, url: \"s3://backups\"}}' | sed 's/^/--- /' | kubectl create -f -",
+        mistake: r#"echo 'apiVersion: holdfast.dev/v1alpha1
+kind: BackupTarget
+metadata: {name: typo}
+spec: {secretName: missing, url: "s3://backups"}' | kubectl create -f -"#,
         condition: "TargetFailing",
         advice: "Correct the Secret",
         repair: Some("kubectl delete backuptarget typo"),

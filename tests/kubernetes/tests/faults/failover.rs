@@ -105,7 +105,7 @@ fn fail_over(cluster: &Fixture, name: &str, fault: &str, undo: &'static str, nod
     cluster.wait_healthy(TIMEOUT).unwrap();
     if degraded {
         assert_labels(cluster, &namespace, "Healthy", "2-of-2");
-        event(cluster, &namespace, "data-pg-0", "Healthy", "No finding");
+        event(cluster, &namespace, "data-pg-0", "Healthy", "This is over");
     }
     let record = ledger.audit().unwrap();
     println!("{name}: {} rows acknowledged, 0 lost, 0 phantom", record.acknowledged.len());

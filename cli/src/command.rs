@@ -32,9 +32,6 @@ struct Arguments {
     /// Print JSON instead of tables.
     #[arg(long, global = true, display_order = 100)]
     json: bool,
-    /// Set by the `holdfast` of release 0.3.0 or older, which ran its commands in a pod.
-    #[arg(long, hide = true)]
-    tethered: bool,
     #[command(subcommand)]
     command: Command,
 }
@@ -181,12 +178,8 @@ fn parse() -> Arguments {
 /// # Errors
 /// If no cluster is configured, or the command fails.
 pub async fn run() -> Result<ExitCode> {
-    let Arguments { target: options, json, tethered, command } = parse();
+    let Arguments { target: options, json, command } = parse();
     let output = Output { json };
-    ensure!(
-        !tethered,
-        "your `holdfast` is older than the cluster; install that of the cluster's release"
-    );
     let done = match command {
         // These commands need no replicator.
         Command::Ca(command) => ca::ca(command, output).await,

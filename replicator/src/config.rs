@@ -47,11 +47,6 @@ pub const BUFFER_MIB_RANGE: RangeInclusive<u64> = 16..=4096;
 /// Default of `buffer_mib`.
 pub const BUFFER_MIB: u64 = 96;
 
-/// Numbers accepted for `nbd_connections`.
-pub const NBD_CONNECTIONS_RANGE: RangeInclusive<u64> = 1..=16;
-/// Default of `nbd_connections`.
-pub const NBD_CONNECTIONS: u64 = 1;
-
 /// Why a configuration is rejected.
 #[derive(Debug, Error)]
 pub enum ConfigError {
@@ -187,10 +182,8 @@ pub struct Settings {
     /// [default: auto]
     #[arg(long, value_name = "NAME")]
     pub frontend: Option<String>,
-    /// Connections per kernel-nbd device, 1 to 16. After a daemon restart, the kernel resends
-    /// unanswered requests after 1 to 2 seconds with one connection, but after 15 seconds with more
-    /// [default: 1]
-    #[arg(long, value_name = "NUMBER")]
+    /// Ignored. Accepted so that configurations of 0.4.0 still start (decision 16)
+    #[arg(long, value_name = "NUMBER", hide = true)]
     pub nbd_connections: Option<u64>,
     /// Days over which the scrub verifies all replicas of a volume that is attached to this node, 1
     /// to 365 [default: 7]
@@ -200,7 +193,7 @@ pub struct Settings {
     /// [default: 96]
     #[arg(long, value_name = "MIB")]
     pub buffer_mib: Option<u64>,
-    /// Ignored. Accepted so that configurations of 0.3.0 and earlier still start (decision 111)
+    /// Ignored. Accepted so that configurations of 0.4.0 still start (decision 111)
     #[arg(long, value_name = "BOOL", hide = true)]
     pub kernel_tls: Option<bool>,
     /// Log level: error, warn, info, debug, trace, or per module, e.g. info,raft=debug
@@ -262,8 +255,6 @@ pub struct Config {
     pub device_grace: Duration,
     /// `None` selects the best available front-end.
     pub frontend: Option<Kind>,
-    /// Connections per kernel-nbd device.
-    pub nbd_connections: usize,
     /// Duration of one scrub pass.
     pub scrub: Duration,
     /// The budget for I/O buffers, in bytes.
@@ -453,10 +444,6 @@ impl Settings {
                     invalid("frontend", name, "auto, kernel-nbd, fuse-loop or ublk")
                 })?),
             };
-        let nbd_connections = self.nbd_connections.unwrap_or(NBD_CONNECTIONS);
-        if !NBD_CONNECTIONS_RANGE.contains(&nbd_connections) {
-            return Err(invalid("nbd_connections", nbd_connections, "1 to 16"));
-        }
         let buffer_mib = self.buffer_mib.unwrap_or(BUFFER_MIB);
         if !BUFFER_MIB_RANGE.contains(&buffer_mib) {
             return Err(invalid("buffer_mib", buffer_mib, "16 to 4096"));
@@ -491,7 +478,6 @@ impl Settings {
             fd_store_socket,
             device_grace: Duration::from_secs(grace),
             frontend,
-            nbd_connections: nbd_connections as usize,
             scrub: Duration::from_secs(scrub_days * 86_400),
             buffers: buffer_mib << 20,
             log,

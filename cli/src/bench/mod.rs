@@ -116,8 +116,8 @@ pub(crate) async fn bench(
 async fn worker_on(options: &TargetOptions, node: &str) -> Result<Command> {
     if let Some(kubectl) = options.kubernetes()? {
         let pods = own_pods::running(&kubectl).await?;
-        let pod = pods.iter().find(|pod| pod.node == node && pod.has_relay).with_context(|| {
-            format!("this release of Holdfast is not running on node {node}; run `holdfast why node/{node}`")
+        let pod = pods.iter().find(|pod| pod.node == node).with_context(|| {
+            format!("Holdfast is not running on node {node}; run `holdfast why node/{node}`")
         })?;
         let allowed = kubectl.query(&pod.exec(&[PROGRAM, "--version"]), EXEC_TIMEOUT).await;
         allowed.context("cannot start the benchmark, which needs a cluster administrator")?;

@@ -15,7 +15,6 @@ pub(crate) mod api;
 pub(crate) mod certificate;
 pub(crate) mod hedge;
 pub(crate) mod kubectl;
-mod old_release;
 pub(crate) mod own_pods;
 pub(crate) mod relay;
 mod session;

@@ -15,7 +15,7 @@ use std::net::IpAddr;
 
 /// The name of the nodes' DaemonSet, of their service account, and of its ClusterRoleBinding.
 const NODES: &str = "holdfast-node";
-/// Set in the container `replicator` by every release that has `holdfast relay`.
+/// Set in the container `replicator`.
 pub const NODE_POD_VARIABLE: &str = "HOLDFAST_NODE_POD";
 const CONTAINER: &str = "replicator";
 
@@ -26,8 +26,6 @@ pub struct NodePod {
     pub name: String,
     pub node: String,
     pub host_ip: Option<IpAddr>,
-    /// Taken from the pod's spec, so that a node cannot pass for an old one, which is sent plain text.
-    pub has_relay: bool,
 }
 
 impl NodePod {
@@ -38,16 +36,11 @@ impl NodePod {
         {
             return None;
         }
-        let environment = &replicator_container(pod.spec.as_ref()?)?.env;
         Some(Self {
             namespace: meta::namespace(pod).to_owned(),
             name: meta::name(pod).to_owned(),
             node: node_name(pod).to_owned(),
             host_ip: pod.status.as_ref()?.host_ip.as_ref().and_then(|address| address.parse().ok()),
-            has_relay: environment
-                .iter()
-                .flatten()
-                .any(|variable| variable.name == NODE_POD_VARIABLE),
         })
     }
 

@@ -1,11 +1,11 @@
 //! Keeps a command connected to a Kubernetes cluster: it replaces a relay that has ended or is silent, and
 //! renews the user's certificate.
 
+use super::certificate;
 use super::hedge::{self, MAX_PODS};
 use super::kubectl::Kubectl;
 use super::own_pods::{self, NodePod};
 use super::relay::{Dialer, PodRelay};
-use super::{certificate, old_release};
 use anyhow::Result;
 use client::credentials::{self, Credentials, TlsIdentity};
 use client::{CONTROL_PORT, Client, Connecting, Connection, Endpoint, Relay};
@@ -24,66 +24,45 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The shortest time between two certificates.
 const RENEWAL_BACKOFF: Duration = Duration::from_secs(10);
 
-/// The way into a Kubernetes cluster.
-#[derive(Clone)]
-pub struct Session {
-    pub client: Client,
-    /// True if only pods without a relay answer, so that `client` reaches only the leader.
-    pub is_old_release: bool,
+/// The client of this process, which has only one cluster. The first call that succeeds opens it. `limit` is
+/// the value of `--timeout`.
+///
+/// # Errors
+/// If no pod answers, or the user gets no certificate.
+pub async fn shared(kubectl: Kubectl, limit: Option<Duration>) -> Result<Client> {
+    static CLIENT: OnceCell<Client> = OnceCell::const_new();
+    CLIENT.get_or_try_init(|| open(kubectl, limit)).await.cloned()
 }
 
-impl Session {
-    /// The session of this process, which has only one cluster. The first call that succeeds opens it.
-    /// `limit` is the value of `--timeout`.
-    ///
-    /// # Errors
-    /// If no pod answers, or the user gets no certificate.
-    pub async fn shared(kubectl: Kubectl, limit: Option<Duration>) -> Result<Self> {
-        static SESSION: OnceCell<Session> = OnceCell::const_new();
-        SESSION.get_or_try_init(|| Self::open(kubectl, limit)).await.cloned()
-    }
+async fn open(kubectl: Kubectl, limit: Option<Duration>) -> Result<Client> {
+    let pods = own_pods::running(&kubectl).await?;
+    let (relay, identity) = tokio::try_join!(
+        start_relay(&kubectl, pods.clone()),
+        certificate::obtain(&kubectl, limit)
+    )?;
 
-    async fn open(kubectl: Kubectl, limit: Option<Duration>) -> Result<Self> {
-        let pods = own_pods::running(&kubectl).await?;
-        let old_pods: Vec<NodePod> = pods.iter().filter(|pod| !pod.has_relay).cloned().collect();
-        let (relay, identity) = if old_pods.is_empty() {
-            tokio::try_join!(
-                start_relay(&kubectl, pods.clone()),
-                certificate::obtain(&kubectl, limit)
-            )?
-        } else if let Ok(relay) = start_relay(&kubectl, pods.clone()).await {
-            (relay, certificate::obtain(&kubectl, limit).await?)
-        } else {
-            // The upgrade has not begun, or the only updated nodes are down.
-            let client = old_release::client(kubectl, old_pods).await?;
-            return Ok(Self { client, is_old_release: true });
-        };
-
-        // The other endpoints lead to the leader if the relay's node fails during the command.
-        let mut endpoints = vec![Endpoint::Tcp(relay.greeting.control_address)];
-        for address in pods.iter().filter_map(|pod| pod.host_ip).take(MAX_PODS) {
-            let endpoint = Endpoint::Tcp((address, CONTROL_PORT).into());
-            if !endpoints.contains(&endpoint) {
-                endpoints.push(endpoint);
-            }
+    // The other endpoints lead to the leader if the relay's node fails during the command.
+    let mut endpoints = vec![Endpoint::Tcp(relay.greeting.control_address)];
+    for address in pods.iter().filter_map(|pod| pod.host_ip).take(MAX_PODS) {
+        let endpoint = Endpoint::Tcp((address, CONTROL_PORT).into());
+        if !endpoints.contains(&endpoint) {
+            endpoints.push(endpoint);
         }
-        let credentials = Credentials::fixed(identity.clone());
-        let connector = Arc::new(Connector {
-            kubectl,
-            dialer: watch::Sender::new(relay.dialer.clone()),
-            credentials: credentials.clone(),
-            renew_now: Notify::new(),
-            relay_is_silent: Notify::new(),
-        });
-        tokio::spawn(Arc::clone(&connector).replace_relays(relay));
-        tokio::spawn(Arc::clone(&connector).renew_certificates(identity));
-        let client = Client::through(connector, endpoints).with_credentials(Some(credentials));
-        Ok(Self { client, is_old_release: false })
     }
+    let credentials = Credentials::fixed(identity.clone());
+    let connector = Arc::new(Connector {
+        kubectl,
+        dialer: watch::Sender::new(relay.dialer.clone()),
+        credentials: credentials.clone(),
+        renew_now: Notify::new(),
+        relay_is_silent: Notify::new(),
+    });
+    tokio::spawn(Arc::clone(&connector).replace_relays(relay));
+    tokio::spawn(Arc::clone(&connector).renew_certificates(identity));
+    Ok(Client::through(connector, endpoints).with_credentials(Some(credentials)))
 }
 
-async fn start_relay(kubectl: &Kubectl, mut pods: Vec<NodePod>) -> Result<PodRelay> {
-    pods.retain(|pod| pod.has_relay);
+async fn start_relay(kubectl: &Kubectl, pods: Vec<NodePod>) -> Result<PodRelay> {
     let start = |pod| PodRelay::start(kubectl, pod);
     hedge::best_answer(pods, start, |relay| relay.greeting.reaches_leader).await
 }

@@ -4,8 +4,7 @@
 //! cluster is the one in the user's kubeconfig, and it is reached through a relay.
 
 use super::kubectl::Kubectl;
-use super::old_release::ONLY_THE_LEADER;
-use super::session::Session;
+use super::session;
 use anyhow::{Context as _, Result, bail, ensure};
 use client::Client;
 use client::api::{ClusterView, Node};
@@ -136,9 +135,9 @@ impl TargetOptions {
     pub async fn connect(&self) -> Result<Target> {
         let Some(kubectl) = self.kubernetes()? else { return self.connect_directly().await };
         let timeout = self.timeout.map(Duration::from_secs);
-        let Session { client, is_old_release } = Session::shared(kubectl, timeout).await?;
+        let client = session::shared(kubectl, timeout).await?;
         let resolver = Arc::new(NodeResolver::new(&client));
-        Ok(Target { client, resolver, on: self.on.clone(), timeout, is_old_release })
+        Ok(Target { client, resolver, on: self.on.clone(), timeout })
     }
 
     /// A client for a command that transfers volume data. In a relay, all of its calls queue behind them.
@@ -170,7 +169,7 @@ impl TargetOptions {
             client.set_endpoints(endpoints);
         }
         let timeout = self.timeout.map(Duration::from_secs);
-        Ok(Target { client, resolver, on: self.on.clone(), timeout, is_old_release: false })
+        Ok(Target { client, resolver, on: self.on.clone(), timeout })
     }
 }
 
@@ -189,8 +188,6 @@ pub struct Target {
     resolver: Arc<NodeResolver>,
     on: Option<String>,
     pub(crate) timeout: Option<Duration>,
-    /// Whether only the leader can be reached, because no pod has a relay yet.
-    pub(crate) is_old_release: bool,
 }
 
 impl Target {
@@ -219,7 +216,6 @@ impl Target {
     /// # Errors
     /// If no way to the node is found within `timeout`.
     pub async fn reach(&self, node: &Node, timeout: Duration) -> Result<Client> {
-        ensure!(!self.is_old_release, "cannot reach node {}: {ONLY_THE_LEADER}", node.name);
         let client = self.resolver.resolve(node, timeout).await;
         Ok(client
             .with_context(|| format!("cannot reach node {}", node.name))?

@@ -41,8 +41,6 @@ pub struct Origin {
 /// How much to gather.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Depth {
-    /// Nothing; only check that the leader answers. The `holdfast` of release 0.3.0 asks for this.
-    Leader,
     /// Nodes, recent events, and the volumes that need attention.
     Summary,
     /// Nodes and all volumes.
@@ -238,9 +236,6 @@ async fn on_kubernetes(
     depth: Depth,
 ) -> Result<(Gathered, Route)> {
     let obstacle = match options.connect().await {
-        Ok(target) if target.is_old_release => {
-            return Ok((in_pod(kubectl, options, depth).await?, Route::InPod));
-        }
         Ok(target) => {
             let gathered = direct(&target, observer, depth).await?;
             match &gathered.seen.leader_error {
@@ -309,9 +304,6 @@ async fn with_unbound_volumes(
 }
 
 /// Runs `holdfast gather`, which prints [`Gathered`] as JSON.
-///
-/// # Errors
-/// At [`Depth::Leader`], if the leader does not answer.
 pub async fn print(target: &Target, depth: Depth, output: Output) -> Result<()> {
     output.line(&serde_json::to_string(&direct(target, &mut None, depth).await?)?)
 }
@@ -322,7 +314,7 @@ async fn direct(
     depth: Depth,
 ) -> Result<Gathered> {
     let (events, timeout) = match depth {
-        Depth::Leader | Depth::Volumes | Depth::Snapshots => (0, OBSERVE_TIMEOUT),
+        Depth::Volumes | Depth::Snapshots => (0, OBSERVE_TIMEOUT),
         Depth::Summary => (RECENT_EVENTS, OBSERVE_TIMEOUT),
         Depth::Everything => (u32::MAX, SUPPORT_TIMEOUT),
     };
@@ -332,7 +324,6 @@ async fn direct(
     });
     let mut gathered = Gathered::default();
     match depth {
-        Depth::Leader => drop(target.client().with_deadline(timeout).list_volumes(1, "").await?),
         Depth::Summary => gathered.seen = observer.observe_summary().await,
         Depth::Volumes | Depth::Snapshots | Depth::Everything => {
             gathered.seen = observer.observe().await

@@ -412,9 +412,7 @@ impl Client {
                     }
                 }
                 (Scope::Leader, Verdict::Redirect(_)) => {
-                    // The tunnel of release 0.3.0 leads each new connection to the leader.
-                    let may_be_tunnel = self.relay.is_some() && self.shared().bulk;
-                    self.forget(&endpoint, may_be_tunnel);
+                    self.forget(&endpoint, false);
                     route.unavailable()
                 }
                 (Scope::Leader | Scope::Local | Scope::Any, Verdict::Retry) => {

@@ -48,15 +48,16 @@ fn flags_override_the_file() {
 }
 
 #[test]
-fn obsolete_kernel_tls_setting_is_accepted_and_ignored() {
+fn obsolete_settings_are_accepted_and_ignored() {
     use clap::{Args as _, FromArgMatches as _};
     let checked = |settings: Settings| format!("{:?}", settings.check().unwrap());
-    for value in ["true", "false"] {
-        let from_file = file::parse(&format!("kernel_tls = {value}\n{GOOD}")).unwrap();
+    for (name, value) in [("kernel_tls", "true"), ("nbd_connections", "4")] {
+        let from_file = file::parse(&format!("{name} = {value}\n{GOOD}")).unwrap();
         assert_eq!(checked(from_file), checked(good()));
 
         let command = Settings::augment_args(clap::Command::new("replicator"));
-        let matches = command.try_get_matches_from(["replicator", "--kernel-tls", value]).unwrap();
+        let flag = format!("--{}={value}", name.replace('_', "-"));
+        let matches = command.try_get_matches_from(["replicator", &flag]).unwrap();
         let from_flags = Settings::from_arg_matches(&matches).unwrap();
         assert_eq!(checked(from_flags.or(good())), checked(good()));
     }
@@ -115,8 +116,6 @@ fn errors_name_key_value_and_what_is_accepted() {
             |s| s.frontend = Some("iscsi".into()),
             &["frontend", "\"iscsi\"", "auto, kernel-nbd, fuse-loop or ublk"],
         ),
-        (|s| s.nbd_connections = Some(0), &["nbd_connections", "\"0\"", "1 to 16"]),
-        (|s| s.nbd_connections = Some(17), &["nbd_connections", "17"]),
         (|s| s.scrub_days = Some(0), &["scrub_days", "\"0\"", "1 to 365"]),
         (|s| s.rebalance_after_seconds = Some(0), &["rebalance_after_seconds", "1 to 2592000"]),
         (|s| s.scrub_days = Some(366), &["scrub_days", "366"]),

@@ -21,12 +21,9 @@ use std::time::SystemTime;
 use tonic::Status;
 use types::{Instant, MAX_IO, SECTOR, VolumeId};
 
-/// The kernel's request timeout, after which it checks whether the socket was replaced. With one
-/// socket nothing else happens, so this is the most that it adds to a restart.
+/// The kernel's request timeout, after which it checks whether the socket was replaced. Nothing
+/// else happens, so this is the most that it adds to a restart.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// With several sockets, the kernel also drops the socket of a request that times out. The socket is
-/// then replaced and the request resent, so this must be longer than it takes to drop a replica.
-const MULTI_SOCKET_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Clones refer to the same device.
 #[derive(Clone, Debug)]
@@ -35,7 +32,7 @@ pub(super) struct KernelNbd {
     backend: String,
     note: PathBuf,
     reserve: hostio::reserve::Reserve,
-    /// The number that the device was configured with; the kernel closes any further connection.
+    /// One, unless release 0.4.0 has created the device with more. The number cannot be changed.
     connections: usize,
     /// How long the kernel lets requests wait for a socket.
     grace: Duration,
@@ -126,10 +123,9 @@ impl KernelNbd {
     pub(super) async fn create(host: &Host, volume: VolumeId, size: u64) -> Result<Self, Status> {
         let config = &host.config;
         let backend = format!("{}{volume}", backends(config));
-        let sockets = connect(host, volume, config.nbd_connections).await?;
+        let sockets = connect(host, volume, 1).await?;
         let grace = config.device_grace;
         let wanted = backend.clone();
-        let connections = sockets.len();
         let device = blocking("configure the kernel's nbd", move || {
             let spec = Spec {
                 size,
@@ -139,11 +135,7 @@ impl KernelNbd {
                 backend: &wanted,
             };
             let device = NbdDevice::connect(&spec, &sockets)?;
-            let set = device.set_request_timeout(if connections > 1 {
-                MULTI_SOCKET_REQUEST_TIMEOUT
-            } else {
-                REQUEST_TIMEOUT
-            });
+            let set = device.set_request_timeout(REQUEST_TIMEOUT);
             set.inspect_err(|_| drop(device.disconnect()))?;
             if let Err(error) = device.set_max_request_size(MAX_IO) {
                 tracing::debug!(%error, "cannot raise the maximum request size");
@@ -158,7 +150,7 @@ impl KernelNbd {
             backend,
             note,
             reserve: config.reserve(),
-            connections,
+            connections: 1,
             grace,
             unserved: None,
             suspended,

@@ -8,6 +8,5 @@ mod formats;
 mod kubernetes;
 mod layers;
 mod sources;
-mod structure;
 mod suites;
 mod words;

@@ -2,8 +2,7 @@
 
 use regex::Regex;
 use std::fs;
-use std::path::Path;
-use tidy::{Crate, Imports, report, root};
+use tidy::{files, report, root};
 
 /// nextest accepts a name that matches nothing, so a renamed test would silently leave its suite.
 #[test]
@@ -27,14 +26,14 @@ fn tests_that_the_suites_name_exist() {
 /// The record of a lab suite stays current when the module of another suite changes.
 #[test]
 fn modules_of_the_lab_tests_do_not_use_each_other() {
-    let folder = Path::new("tests/e2e/tests");
-    let read = |path: &Path| fs::read_to_string(root().join(path)).ok();
-    let tests = Crate::load(&folder.join("main.rs"), &read);
-    let imports = Imports::of(&tests);
+    let import = Regex::new(r"\bcrate::(\w*)").unwrap();
     let mut violations = Vec::new();
-    for entry in fs::read_dir(root().join(folder)).unwrap() {
-        let module = folder.join(entry.unwrap().file_name());
-        violations.extend(imports.against(&[(module.to_str().unwrap(), "")]));
+    for (path, text) in files(&[".rs"]) {
+        let Ok(inside) = path.strip_prefix("tests/e2e/tests") else { continue };
+        let module = inside.with_extension("");
+        for found in import.captures_iter(&text).filter(|found| !module.starts_with(&found[1])) {
+            violations.push(format!("{}: {}", path.display(), &found[0]));
+        }
     }
     report(&violations);
 }

@@ -180,14 +180,13 @@ async fn postgres_on_the_kernels_nbd_outlives_kill_and_upgrade_of_the_daemon() {
     run(&lab, NO_ERRORS).await;
 }
 
-/// With several connections the kernel waits longer before it resends unanswered requests.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "only in `make prove`"]
-async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() {
-    let name = "several_connections_lose_nothing_in_a_restart_and_the_device_expands";
+async fn random_writes_lose_nothing_in_a_restart_and_the_device_expands() {
+    let name = "random_writes_lose_nothing_in_a_restart_and_the_device_expands";
     let Some(lab) = lab_or_skip(name).await else { return };
     let client = lab.local_client(NODE).unwrap();
-    configure(&lab, &format!("{LONG_GRACE}\nnbd_connections = 4")).await;
+    configure(&lab, LONG_GRACE).await;
     let id = volume(&lab, "wide", SIZE).await.unwrap().volume_id;
     let device = attach(&client, &id, "kernel-nbd").await.device;
     let verified = Job::start(
@@ -211,7 +210,7 @@ async fn several_connections_lose_nothing_in_a_restart_and_the_device_expands() 
     assert_eq!(size.trim(), (2 * SIZE).to_string());
     assert_eq!(differing_blocks(&lab, NODE, &client, &id, 2).await.unwrap(), 0);
 
-    // A detach must not count as a dead connection, and the next device must have all of its own.
+    // A detach must not count as a dead connection.
     let replaced = || {
         let log = lab::daemons::last_lines(&lab.layout, NODE, REPLICATOR, usize::MAX);
         log.matches("replacing a dead connection").count()

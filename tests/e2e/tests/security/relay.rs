@@ -21,8 +21,7 @@ async fn cluster() -> e2e::TestLab {
     let follower = lab.others(cluster.leader).next().unwrap();
     let pod = |name| {
         let owners = json!([{ "kind": "DaemonSet", "name": "holdfast-node" }]);
-        let containers =
-            json!([{ "name": "replicator", "env": [{ "name": "HOLDFAST_NODE_POD" }] }]);
+        let containers = json!([{ "name": "replicator" }]);
         let statuses = json!([{ "name": "replicator", "state": { "running": {} } }]);
         json!({
             "metadata": { "namespace": "n", "name": name, "ownerReferences": owners },

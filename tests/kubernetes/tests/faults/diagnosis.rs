@@ -84,7 +84,7 @@ fn shell(cluster: &Fixture, script: &str) {
     let directory = cluster.program().parent().unwrap().display();
     let prelude = format!(
         r#"PATH={directory}:$PATH
-        holdfast() {{ kubectl holdfast "$@"; }}
+        holdfast() {{ echo yes | kubectl holdfast "$@"; }}
         claim() {{ echo '{CLAIM}' | sed "s/NODE/$NODE/; s/CLASS/$1/" | kubectl -n $NAMESPACE create -f -; }}"#
     );
     let mut shell = Command::new("sh");

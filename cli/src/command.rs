@@ -7,7 +7,7 @@ use crate::{
     adopt, bench, ca, cluster, failovers, gather, manual, orphan, pool, preflight, replica,
     snapshot, space, status, support, transfer, uninstall, volume, why,
 };
-use anyhow::{Result, ensure};
+use anyhow::Result;
 use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::path::PathBuf;
 use std::process::ExitCode;

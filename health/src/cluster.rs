@@ -48,7 +48,7 @@ impl Finding {
 
     /// One finding for all `volumes` that are in `condition`.
     fn of_volumes(seen: &Observation, condition: Condition, volumes: Vec<String>) -> Self {
-        let names = volumes.iter().map(|id| seen.volume(id).map_or(id.as_str(), label));
+        let names = volumes.iter().map(|id| seen.volume_name(id));
         let names = abridged(names);
         let mut finding = Self::new(condition, format!("{}: {names}", condition.cause().symptom));
         let deleted = seen.cluster.deleted_volumes.iter();
@@ -109,6 +109,7 @@ fn about_node(seen: &Observation, node: &Node) -> Vec<Finding> {
     let mut findings = of_pools(seen, node);
     findings.extend(speed::of_links(seen, node));
     findings.extend(lost_devices(seen, node));
+    findings.extend(superseded_devices(seen, node));
     let found = of_node(seen, node)
         .into_iter()
         .chain(missing_data(seen, node))
@@ -153,12 +154,35 @@ fn about_volumes(seen: &Observation, causes: &[Finding]) -> Vec<Finding> {
 fn lost_devices(seen: &Observation, node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (id, reason) in seen.report(node.node).into_iter().flat_map(|report| &report.lost_devices) {
-        let name = seen.volume(id).map_or(id.as_str(), label);
+        let name = seen.volume_name(id);
         let text = format!("the device of {name} on {} fails all I/O: {reason}", node.name);
         let finding = Finding::new(Condition::DeviceLost, text).naming("NODE", &node.name);
         findings.push(Finding { volumes: vec![id.clone()], ..finding.naming("VOLUME", name) });
     }
     findings.sort_by(|one, other| one.text.cmp(&other.text));
+    findings
+}
+
+/// After a failover, the volume is in use elsewhere, and the old device is of no interest. After a
+/// recovery it is detached, and its user is still on the old device.
+fn superseded_devices(seen: &Observation, node: &Node) -> Vec<Finding> {
+    let Some(report) = seen.report(node.node) else { return Vec::new() };
+    let mut findings = Vec::new();
+    for attachment in report.attachments.iter().filter(|attachment| attachment.failed) {
+        let id = &attachment.volume_id;
+        let is_detached =
+            seen.volume(id).is_some_and(|volume| volume.state() == VolumeState::Detached);
+        if is_detached && report.dead_mounts.iter().all(|mount| mount.volume_id != *id) {
+            let name = seen.volume_name(id);
+            let text = format!(
+                "the device of {name} on {} fails all I/O: {}",
+                node.name, attachment.reason
+            );
+            let finding =
+                Finding::new(Condition::DeviceSuperseded, text).naming("NODE", &node.name);
+            findings.push(Finding { volumes: vec![id.clone()], ..finding.naming("VOLUME", name) });
+        }
+    }
     findings
 }
 

@@ -283,7 +283,7 @@ conditions! {
          NODE.";
     NodeNotReady, Degraded, "a node is not ready",
         "Its replicator is starting, or knows of no leader.",
-        "If this persists, read the replicator's log on NODE.";
+        "Wait. If this persists, read the replicator's log on NODE.";
     MtuMismatch, Degraded, "a link drops large frames",
         "Small packets pass between two nodes and full-sized ones do not, so an interface, switch \
          or tunnel has a smaller MTU than the nodes. Rebuilds and new replicas avoid the pair.",
@@ -306,6 +306,10 @@ conditions! {
     DeadMount, Degraded, "a pod gets only I/O errors",
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
         "Delete the pod if the failover controller does not.";
+    DeviceSuperseded, Degraded, "a device is left from an attachment that has ended",
+        "The cluster has detached the volume without its node, for example in a recovery.",
+        "Delete the pod. Without Kubernetes, stop what uses the device, and run `holdfast volume detach \
+         VOLUME --on NODE`. Then attach it again.";
     NoPersistentVolume, Degraded, "a volume has no usable PersistentVolume",
         "Kubernetes was rebuilt, the PersistentVolume was deleted, or it is pinned to nodes that \
          were renamed or removed. The volume still has its data.",
@@ -327,7 +331,8 @@ conditions! {
         "Each replica needs its own node that is up, has a working pool, and is in the volume's \
          allowed topology.",
         "Bring back the missing node or disk, add a node, or lower the replica count with \
-         `holdfast volume modify VOLUME --repl`. Its `--allow-nodes` changes the topology.";
+         `holdfast volume modify VOLUME --repl 1`. If the volume is limited to some nodes, \
+         allow more with `--allow-nodes`.";
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait for the rebuild. A replica that stays away for 5 minutes is rebuilt on another node \

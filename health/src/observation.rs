@@ -72,6 +72,15 @@ impl Observation {
             .find(|volume| volume.volume_id == volume_id)
     }
 
+    /// The [`label`] of a volume. Without a leader it comes from an event, or else is the id.
+    #[must_use]
+    pub fn volume_name<'a>(&'a self, id: &'a str) -> &'a str {
+        let mut events = self.events.iter().filter(|event| !event.volume.is_empty());
+        let in_event =
+            events.rfind(|event| event.volume_id == id).map(|event| event.volume.as_str());
+        self.volume(id).map(label).or(in_event).unwrap_or(id)
+    }
+
     /// The jobs on a volume that make no progress.
     pub fn stalled_jobs_of(&self, volume: &Volume) -> impl Iterator<Item = &StalledJob> {
         self.cluster.stalled_jobs.iter().filter(|job| job.volume_id == volume.volume_id)

@@ -97,12 +97,15 @@ impl Observer {
     pub async fn observe_summary(&mut self) -> Observation {
         let mut seen = self.view(ClusterView::NeedsAttention).await;
         // A node may report a problem with a volume that the leader omitted. Fetch those for their
-        // names.
+        // names and states.
         let findings = diagnose(&seen, &Kubernetes::default()).findings.into_iter();
         let troubled = findings.flat_map(|finding| finding.volumes.into_iter().take(MAX_NAMED));
         let busy = seen.progress.iter().map(|progress| progress.task.volume_id.clone());
+        let attachments = seen.reports.values().flatten().flat_map(|report| &report.attachments);
+        let failed = attachments.filter(|attachment| attachment.failed);
+        let failed = failed.map(|attachment| attachment.volume_id.clone());
         let unlisted: BTreeSet<String> =
-            troubled.chain(busy).filter(|id| seen.volume(id).is_none()).collect();
+            troubled.chain(busy).chain(failed).filter(|id| seen.volume(id).is_none()).collect();
         let leader = seen.cluster.nodes.iter().find(|node| node.node == seen.cluster.leader);
         // The leader has just answered, though slowly if its own disk is the problem.
         if let Some(leader) = leader.filter(|_| !unlisted.is_empty())

@@ -96,7 +96,11 @@ fn explains(cause: &Finding, effect: &Finding) -> bool {
         | (DiskStalled, NodeUnresponsive | NodeNotReady | NodePartitioned)
         | (NodeDown, PodsNotMoved) => is_same_node,
         (NodeDown | NodePartitioned | NodeRejoining, QuorumAtRisk) => true,
-        (quorum, NodeUnresponsive | NodeNotReady) if NO_QUORUM.contains(&quorum) => true,
+        (quorum, NodeUnresponsive | NodeNotReady | ReplicasNotResponding)
+            if NO_QUORUM.contains(&quorum) =>
+        {
+            true
+        }
         (below, NoLeader | RaftLogsLost) => BELOW_A_NODE.contains(&below) && cause.node.is_some(),
         (below, node) => {
             BELOW_A_NODE.contains(&below) && NODE_IS_AWAY.contains(&node) && is_same_node

@@ -2,7 +2,7 @@
 
 use crate::condition::Condition;
 use crate::finding::Finding;
-use crate::observation::{Observation, label};
+use crate::observation::Observation;
 use client::api::{Attachment, Link, Node, Pool, ReplicaRole, ReplicaStatus};
 
 /// A request that has waited this long is stalled. It is the least `disk` timeout.
@@ -102,7 +102,7 @@ fn holding_back(
     let recent_us = |attachment: &Attachment| attachment.latency.unwrap_or_default().recent_us;
     users.sort_by_key(|attachment| core::cmp::Reverse(recent_us(attachment)));
     if let Some(slowest) = users.first().filter(|slowest| recent_us(slowest) > 0) {
-        let name = seen.volume(&slowest.volume_id).map_or(slowest.volume_id.as_str(), label);
+        let name = seen.volume_name(&slowest.volume_id);
         text += &format!("; a request to {name} takes {}", time(recent_us(slowest)));
     }
     let volumes = users.iter().map(|attachment| attachment.volume_id.clone()).collect();
@@ -128,7 +128,9 @@ pub(crate) fn of_links(seen: &Observation, from: &Node) -> Vec<Finding> {
             let percent = f64::from(link.loss_per_mille) / 10.0;
             (Condition::LinkLossy, format!("{path} loses {percent:.1} % of its packets"))
         } else if from.zone == to.zone && is_slow(link, peer.as_ref()) {
-            let figures = comparison(link.best_round_trip_us, peer);
+            // A link that has been slow from the start has no better past.
+            let was_better = 2 * link.best_round_trip_us < link.round_trip_us;
+            let figures = comparison(if was_better { link.best_round_trip_us } else { 0 }, peer);
             let round_trip = time(link.round_trip_us);
             (Condition::LinkSlow, format!("{path} takes {round_trip} for a round trip{figures}"))
         } else {

@@ -409,7 +409,7 @@ const NODES: &[Cause] = &[
          until another node can take them.",
         "Run `holdfast node drain NODE`, or for a node that is down `holdfast node remove NODE \
          --force`. If no node can take a replica, add one, or lower the replica count with \
-         `holdfast volume modify VOLUME --repl`.",
+         `holdfast volume modify VOLUME --repl 1`.",
     )
     .codes(&[ErrorCode::NodeInUse]),
     Cause::new(

@@ -5,7 +5,9 @@ use super::*;
 use crate::Condition::{self, *};
 use crate::kubernetes::{DRIVER, LogTail};
 use crate::testing::{healthy, report, silence, take_down};
-use client::api::{Latency, Link, PoolState, ReplicaProgress, ReplicaRole, ReplicaStatus, Tls};
+use client::api::{
+    Event, Latency, Link, PoolState, ReplicaProgress, ReplicaRole, ReplicaStatus, Tls, VolumeState,
+};
 use serde_json::{Value, json};
 use types::ErrorCode;
 
@@ -354,4 +356,31 @@ fn events_of_a_tenant_choose_no_harmful_advice() {
         "message": "violates PodSecurity",
     }));
     assert_eq!(world.diagnose().findings[0].condition, NodePodMissing);
+}
+
+#[test]
+fn failed_device_is_a_finding_only_if_its_volume_has_not_gone_elsewhere() {
+    for (state, expected) in
+        [(VolumeState::Attached, vec![]), (VolumeState::Detached, vec![DeviceSuperseded])]
+    {
+        let mut seen = healthy();
+        seen.cluster.volumes[0].set_state(state);
+        report(&mut seen, 1).attachments[0].failed = true;
+        let findings = diagnose(&seen, &Kubernetes::default()).findings;
+        assert_eq!(Vec::from_iter(findings.iter().map(|finding| finding.condition)), expected);
+        assert!(findings.iter().all(|finding| finding.next.contains("shop/data-pg-0 --on n1")));
+    }
+}
+
+#[test]
+fn paused_volume_is_named_without_a_leader_and_gets_no_advice_that_needs_one() {
+    let mut seen = healthy();
+    seen.leader_error = Some("no answer".into());
+    seen.cluster.volumes.clear();
+    seen.events.push(Event { volume_id: "v".into(), volume: "db".into(), ..Event::default() });
+    report(&mut seen, 1).attachments[0].paused = "n2 is unreachable".into();
+    let findings = diagnose(&seen, &Kubernetes::default()).findings;
+    let paused =
+        findings.iter().find(|finding| finding.condition == ReplicasNotResponding).unwrap();
+    assert_eq!((paused.text.as_str(), paused.next.as_str()), ("I/O is paused: db", ""));
 }

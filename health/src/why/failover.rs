@@ -3,7 +3,6 @@
 use super::{Case, Explanation};
 use crate::condition::Condition;
 use crate::kubernetes::{MANAGER_LABEL, NAME_LABEL, node_name};
-use crate::observation::label;
 use crate::table;
 use client::api::{DeadMount, NodeState, Volume};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod};
@@ -21,7 +20,7 @@ impl Case<'_> {
         let describe = |mount: &DeadMount| {
             let pod = self.kubernetes.all::<Pod>().find(|pod| meta::uid(*pod) == mount.pod_uid);
             let pod = pod.map_or_else(|| format!("with UID {}", mount.pod_uid), full_name);
-            let volume = self.seen.volume(&mount.volume_id).map_or(mount.volume_id.as_str(), label);
+            let volume = self.seen.volume_name(&mount.volume_id);
             format!("pod {pod} has a dead mount of {volume}")
         };
         let mounts: Vec<_> = self.seen.report(node)?.dead_mounts.iter().map(describe).collect();

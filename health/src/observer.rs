@@ -42,6 +42,8 @@ pub struct Observer {
     client: Client,
     resolver: Arc<NodeResolver>,
     timeout: Duration,
+    /// Whether an observation that has run out of time is repeated once.
+    tries_twice: bool,
     events: u32,
     /// The last known node list.
     members: Vec<Node>,
@@ -61,6 +63,7 @@ impl Observer {
             resolver: Arc::new(NodeResolver::new(&client)),
             client,
             timeout: OBSERVE_TIMEOUT,
+            tries_twice: false,
             events: 0,
             members: Vec::new(),
             leader: 0,
@@ -79,6 +82,13 @@ impl Observer {
     #[must_use]
     pub fn with_timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
+    }
+
+    /// Repeats an observation once if it has run out of time. A machine that is only busy for a moment
+    /// then raises no alarm, and a node that has just failed is known to be down by then.
+    #[must_use]
+    pub fn with_second_try(self) -> Self {
+        Self { tries_twice: true, ..self }
     }
 
     /// Requests this many recent events from each node.
@@ -138,6 +148,17 @@ impl Observer {
     }
 
     async fn view(&mut self, view: ClusterView) -> Observation {
+        let begun = Instant::now();
+        let seen = self.view_once(view).await;
+        let lacks_answer = seen.leader_error.is_some() || seen.reports.values().any(Result::is_err);
+        // The calls end a little before the limit, because their timeouts are rounded down.
+        if self.tries_twice && lacks_answer && begun.elapsed() >= self.timeout * 3 / 4 {
+            return self.view_once(view).await;
+        }
+        seen
+    }
+
+    async fn view_once(&mut self, view: ClusterView) -> Observation {
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let end = Instant::now() + self.timeout;
         if self.members.is_empty() {
@@ -372,6 +393,19 @@ mod tests {
             let progress = observer.measure([&answer].into_iter()).remove(0);
             assert_eq!((progress.bytes_per_second, progress.seconds_left()), (speed, left));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_cluster_is_observed_again_only_on_request() -> std::io::Result<()> {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0")?;
+        let client = Client::of(vec![client::Endpoint::Tcp(silent.local_addr()?)]);
+        let once = Observer::new(client.clone());
+        for (mut observer, tries) in [(once, 1.0), (Observer::new(client).with_second_try(), 2.0)] {
+            let begun = Instant::now();
+            assert!(!observer.observe().await.is_reachable());
+            assert_eq!(begun.elapsed().div_duration_f64(OBSERVE_TIMEOUT).round(), tries);
+        }
+        Ok(())
     }
 
     #[tokio::test]

@@ -56,7 +56,7 @@ pub struct TargetOptions {
     on: Option<String>,
     /// Timeout of each request, including retries.
     ///
-    /// The default is 30 seconds; 2.5 for `status` and `why`, 10 for `support`, and one day for
+    /// The default is 30 seconds; twice 2.5 for `status` and `why`, 10 for `support`, and one day for
     /// `volume scrub`. A snapshot, clone or backup waits up to 3 minutes for its snapshot.
     #[arg(long, global = true, help_heading = HEADING, value_name = "SECONDS")]
     pub(crate) timeout: Option<u64>,

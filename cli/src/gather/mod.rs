@@ -320,7 +320,8 @@ async fn direct(
     };
     let timeout = target.timeout_or(timeout);
     let observer = observer.get_or_insert_with(|| {
-        Box::new(target.observer().with_events(events).with_timeout(timeout))
+        let observer = target.observer().with_events(events).with_timeout(timeout);
+        Box::new(if timeout == OBSERVE_TIMEOUT { observer.with_second_try() } else { observer })
     });
     let mut gathered = Gathered::default();
     match depth {

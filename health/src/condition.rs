@@ -398,6 +398,12 @@ conditions! {
 }
 
 impl Condition {
+    /// The condition whose name is the `reason` of an Event.
+    #[must_use]
+    pub fn from_reason(reason: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|condition| format!("{condition:?}") == reason)
+    }
+
     /// Whether it is about a claim or a pod of a tenant, rather than about Holdfast. Only the first few
     /// of those are reported.
     #[must_use]

@@ -108,7 +108,8 @@ pub(crate) fn is_from_diagnosis(event: &Event) -> bool {
 }
 
 /// When an Event last occurred. The old and the new Events API record that in different fields.
-pub(crate) fn last_seen(event: &Event) -> Option<Timestamp> {
+#[must_use]
+pub fn last_seen(event: &Event) -> Option<Timestamp> {
     let in_old_api = event.last_timestamp.as_ref().map(|time| time.0);
     let first = event.event_time.as_ref().map(|time| time.0);
     let repeated = event.series.as_ref().and_then(|series| series.last_observed_time.as_ref());

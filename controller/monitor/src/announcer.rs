@@ -3,6 +3,8 @@
 use crate::messages::{self, Message, Subject, Topic};
 use crate::report::Report;
 use core::time::Duration;
+use health::kubernetes::last_seen;
+use k8s_openapi::api::core::v1::Event;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
@@ -11,7 +13,7 @@ const REPEAT_INTERVAL: Duration = Duration::from_secs(30 * 60);
 /// The most Events of one round. The others follow in later rounds.
 const MAX_EVENTS: usize = 50;
 
-/// Remembers what was said. Every pod keeps one, so that any of them can take over.
+/// Remembers what was said. Only the pod that writes the Events has one.
 #[derive(Default)]
 pub struct Announcer {
     /// The messages of the previous round.
@@ -21,10 +23,22 @@ pub struct Announcer {
 
 struct Announced {
     topic: Topic,
-    at: Instant,
+    repeat_at: Instant,
 }
 
 impl Announcer {
+    /// Takes over from the pods that have written `events`, so that it announces the end of their findings.
+    pub fn continuing(mut events: Vec<Event>, now: Instant) -> Self {
+        events.sort_by_key(last_seen);
+        let mut announcer = Self::default();
+        for (subject, message) in events.iter().filter_map(messages::of_event) {
+            announcer.record(subject, &message, now);
+        }
+        // What those pods said may be about to expire, and an Event does not show all of its topic.
+        announcer.announced.values_mut().for_each(|announced| announced.repeat_at = now);
+        announcer
+    }
+
     /// The Events to write after a round. A state must have lasted for two rounds, which hides a restart.
     pub fn due(&mut self, report: &Report, now: Instant) -> Vec<(Subject, Message)> {
         let current = messages::of_report(report);
@@ -33,7 +47,7 @@ impl Announcer {
             let has_lasted =
                 self.previous.get(subject).is_some_and(|old| old.topic == message.topic);
             let is_known = self.announced.get(subject).is_some_and(|announced| {
-                Some(announced.topic) == message.topic && now < announced.at + REPEAT_INTERVAL
+                Some(announced.topic) == message.topic && now < announced.repeat_at
             });
             if has_lasted && !is_known {
                 due.push((subject.clone(), message.clone()));
@@ -52,8 +66,9 @@ impl Announcer {
 
     /// Notes that an Event was written.
     pub fn record(&mut self, subject: Subject, message: &Message, at: Instant) {
+        let repeat_at = at + REPEAT_INTERVAL;
         match message.topic {
-            Some(topic) => self.announced.insert(subject, Announced { topic, at }),
+            Some(topic) => self.announced.insert(subject, Announced { topic, repeat_at }),
             None => self.announced.remove(&subject),
         };
     }

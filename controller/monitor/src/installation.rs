@@ -2,16 +2,19 @@
 
 use crate::announcer::Announcer;
 use crate::listing::Listing;
-use crate::messages::{self, Subject};
+use crate::messages::{self, Message, Subject};
 use crate::report::Report;
 use health::binding::unbound;
 use health::kubernetes::{DIAGNOSIS_REPORTER, Kubernetes};
 use health::why::waiting_namespaces;
 use health::{Observation, Observer, has_stuck_pods};
 use k8s::{CallError, EventSpec, EventTarget, PodId, Published, Refusals};
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{
+    self as core_api, Node, PersistentVolume, PersistentVolumeClaim, Pod,
+};
 use k8s_openapi::api::events::v1::Event;
 use k8s_openapi::jiff::Timestamp;
+use kube::api::ListParams;
 use resources::meta::{name, namespace, uid};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
@@ -104,31 +107,47 @@ impl Installation {
     }
 
     /// Writes the Events that are due, if it is this pod's turn. One that fails is tried in the next round.
-    pub(crate) async fn announce(&self, announcer: &mut Announcer, report: &Report) {
-        let Some(speaker) = messages::speaker(report) else { return };
+    ///
+    /// `announcer` is dropped when the turn may have passed to another pod, whose Events it would miss.
+    pub(crate) async fn announce(&self, announcer: &mut Option<Announcer>, report: &Report) {
+        let Some(speaker) = messages::speaker(report).filter(|pod| name(*pod) == self.pod) else {
+            *announcer = None;
+            return;
+        };
+        let announcer = match announcer {
+            Some(announcer) => announcer,
+            None => match self.earlier_events().await {
+                Ok(events) => announcer.insert(Announcer::continuing(events, Instant::now())),
+                Err(error) => return tracing::warn!(%error, "cannot read the earlier Events"),
+            },
+        };
         for (subject, message) in announcer.due(report, Instant::now()) {
-            if name(speaker) == self.pod
-                && let Some(target) = target(&subject, &report.kubernetes, speaker)
+            if let Some(target) = target(&subject, &report.kubernetes, speaker)
+                && let Err(error) = self.emit(target, &message).await
             {
-                let spec = EventSpec {
-                    subject: target,
-                    reason: message.reason().into(),
-                    text: message.text.clone(),
-                    warning: message.topic.is_some(),
-                };
-                if let Err(error) = self.emit(&spec).await {
-                    tracing::warn!(%error, subject = %spec.subject, "cannot announce a finding");
-                    // A namespace that is being deleted refuses Events, and must not hold up the others.
-                    if error.code() != Some(403) {
-                        return;
-                    }
+                tracing::warn!(%error, ?subject, "cannot announce a finding");
+                // A namespace that is being deleted refuses Events, and must not hold up the others.
+                if error.code() != Some(403) {
+                    return;
                 }
             }
             announcer.record(subject, &message, Instant::now());
         }
     }
 
-    async fn emit(&self, spec: &EventSpec) -> Result<(), CallError> {
+    async fn earlier_events(&self) -> Result<Vec<core_api::Event>, CallError> {
+        let ours =
+            ListParams::default().fields(&format!("reportingComponent={DIAGNOSIS_REPORTER}"));
+        self.api().namespaced("").list(&ours).await
+    }
+
+    async fn emit(&self, target: EventTarget, message: &Message) -> Result<(), CallError> {
+        let spec = EventSpec {
+            subject: target,
+            reason: message.reason().into(),
+            text: message.text.clone(),
+            warning: message.topic.is_some(),
+        };
         let mut event = spec.event(&self.node, Timestamp::now());
         // Identical Events are usually merged, which would hide a second outage behind the end of the first.
         event.metadata.name = None;

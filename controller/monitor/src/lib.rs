@@ -16,7 +16,6 @@ mod tests;
 pub use installation::Installation;
 pub use report::Report;
 
-use announcer::Announcer;
 use client::Client;
 use core::time::Duration;
 use health::Observer;
@@ -46,7 +45,7 @@ impl Monitor {
     /// Diagnoses `cluster`, with Kubernetes' objects if it has an `installation`. Never returns.
     pub async fn run(self, cluster: Client, installation: Option<Installation>) {
         let mut observer = Observer::new(cluster).with_timeout(OBSERVE_TIMEOUT);
-        let mut announcer = Announcer::default();
+        let mut announcer = None;
         let mut suspects = installation::Suspects::default();
         loop {
             let report = Arc::new(match &installation {

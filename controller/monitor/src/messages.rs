@@ -5,7 +5,7 @@
 use crate::report::Report;
 use health::kubernetes::{COMPONENT_LABEL, has_own_label, node_name, pod_condition};
 use health::{Condition, Finding};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Event, Pod};
 use resources::meta::{label, name};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -94,6 +94,22 @@ pub fn of_report(report: &Report) -> BTreeMap<Subject, Message> {
         }
     }
     messages
+}
+
+/// Reads back an Event about a node or a claim. Those about the cluster belong to the pod that wrote them.
+pub fn of_event(event: &Event) -> Option<(Subject, Message)> {
+    let object = &event.involved_object;
+    let name = object.name.as_deref()?;
+    let subject = match object.kind.as_deref()? {
+        "Node" => Subject::Node(name.to_owned()),
+        "PersistentVolumeClaim" => {
+            Subject::Claim(format!("{}/{name}", object.namespace.as_deref()?))
+        }
+        _ => return None,
+    };
+    let root = Condition::from_reason(event.reason.as_deref()?);
+    let topic = root.map(|root| Topic { root, node: None, effect: root });
+    Some((subject, Message { topic, text: event.message.clone().unwrap_or_default() }))
 }
 
 /// The `holdfast-web` pod that writes the Events: the first that is ready, on a node that has not failed.

@@ -100,6 +100,33 @@ fn finding_is_announced_once_it_has_lasted_and_so_is_its_end() {
 }
 
 #[test]
+fn pod_that_takes_over_announces_the_end_of_what_another_pod_has_reported() {
+    let written = [
+        ("PersistentVolumeClaim", "db", "NodeDown", 3),
+        ("PersistentVolumeClaim", "db", "Healthy", 2),
+        ("PersistentVolumeClaim", "old", "Healthy", 2),
+        ("PersistentVolumeClaim", "old", "NodeDown", 1),
+        ("Node", "n2", "NodeDown", 1),
+    ];
+    let events = written.map(|(kind, name, reason, second)| {
+        let event = json!({
+            "metadata": {},
+            "involvedObject": { "kind": kind, "namespace": "shop", "name": name },
+            "reason": reason,
+            "eventTime": format!("2026-01-01T00:00:0{second}.000000Z"),
+        });
+        serde_json::from_value(event).expect("an Event")
+    });
+    let claims = ["shop/db".to_owned()];
+    for (seen, reason) in [(healthy(&claims), "Healthy"), (with_n2_down(&claims), "NodeDown")] {
+        let mut announcer = Announcer::continuing(events.to_vec(), Instant::now());
+        let said = [(); 3].map(|()| round(&mut announcer, &seen, Instant::now())).concat();
+        let heads = Vec::from_iter(said.iter().filter_map(|event| event.split(':').next()));
+        assert_eq!(heads, [format!("n2 {reason}"), format!("shop/db {reason}")]);
+    }
+}
+
+#[test]
 fn each_claim_hears_of_its_cause_and_of_no_other_claim() {
     let claims = Vec::from_iter((100..170).map(|tenant| format!("tenant{tenant}/db")));
     let seen = with_n2_down(&claims);

@@ -90,9 +90,7 @@ fn announced(kubernetes: &Kubernetes, claim: &Claim) -> Option<Explanation> {
         return None;
     }
     let reason = newest.reason.as_deref().unwrap_or_default();
-    let mut conditions = Condition::ALL.iter().copied();
-    let condition = conditions.find(|condition| format!("{condition:?}") == reason);
-    let row = condition.unwrap_or(Condition::UnknownState).cause();
+    let row = Condition::from_reason(reason).unwrap_or(Condition::UnknownState).cause();
     let time = last_seen(newest).unwrap_or_default().strftime("%H:%M:%S UTC");
     let facts = format!("{}, as of {time}", newest.message.as_deref().unwrap_or_default());
     Some(Explanation { next: ASK.into(), ..Explanation::new(row, facts) })

@@ -1,12 +1,12 @@
 //! Finds damaged and missing objects, and the backups that need them.
 
 use crate::backend::Backend;
+use crate::backup::Backup;
 use crate::damage::{self, Packs};
 use crate::error::Result;
 use crate::files::Files;
 use crate::layout::object_path;
 use crate::lock::Mode;
-use crate::manifest::Backup;
 use crate::packs::Inventory;
 use crate::repository::{Progress, Repository};
 use client::backup::now_unix_ms;

@@ -1,11 +1,11 @@
 //! Reads a snapshot through the control API.
 
 use crate::error::{Error, Result};
-use crate::manifest::Manifest;
 use crate::source::{Segment, Source};
 use client::Client;
 use client::api::{DescribeSnapshotRequest, ImageChunk, ListRangesRequest, ReadSnapshotRequest};
 use core::time::Duration;
+use manifest::Manifest;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use tokio::runtime::Handle;

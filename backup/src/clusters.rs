@@ -1,20 +1,17 @@
 //! Decides whose backups count when several clusters have used a target.
 
+use crate::backup::Backup;
 use crate::error::{Error, Result};
-use crate::manifest::Backup;
 use std::collections::BTreeMap;
 
-/// The sequence number of the last backup of each cluster, of whatever volume. One of release 0.3.0 has
-/// the number of the backup before it.
+/// The sequence number of the last backup of each cluster, of whatever volume.
 pub(crate) struct Activity<'a>(BTreeMap<&'a str, u64>);
 
 impl<'a> Activity<'a> {
     pub fn of(backups: &'a [Backup]) -> Self {
         let mut activity = BTreeMap::<&str, u64>::new();
-        let mut sequence = 0;
         for Backup { manifest, .. } in backups {
-            sequence = manifest.sequence.max(sequence);
-            activity.insert(&manifest.cluster, sequence);
+            activity.insert(&manifest.cluster, manifest.sequence);
         }
         Self(activity)
     }
@@ -52,15 +49,9 @@ impl<'a> Activity<'a> {
             let name = history.first().map_or("", |backup| backup.manifest.name());
             return Err(several_clusters(name, &candidates));
         };
-        // Release 0.3.0 records no sequence number, so only its place shows that it is no predecessor.
-        let mut has_begun = false;
         history.retain(|Backup { manifest, .. }| {
-            if manifest.cluster == chosen.manifest.cluster {
-                has_begun |= manifest.sequence > 0;
-                return true;
-            }
-            let is_related = !has_begun || manifest.volume_id == chosen.manifest.volume_id;
-            is_related && manifest.sequence < chosen.manifest.cluster_since
+            manifest.cluster == chosen.manifest.cluster
+                || manifest.sequence < chosen.manifest.cluster_since
         });
         Ok(())
     }
@@ -76,9 +67,7 @@ pub fn of_clusters(backups: &[Backup], clusters: &[String]) -> Result<Vec<Backup
         backups.retain(|backup| clusters.iter().any(|cluster| backup.is_of_cluster(cluster)));
         return Ok(backups);
     }
-    let mut candidates = last_of_each_cluster(backups.iter());
-    // 0.3.0 has recorded no cluster, and its users may never have had another.
-    candidates.retain(|backup| !backup.manifest.cluster.is_empty());
+    let candidates = last_of_each_cluster(backups.iter());
     if candidates.len() > 1 {
         return Err(several_clusters("the target", &candidates));
     }

@@ -2,16 +2,17 @@
 
 use crate::archive::{Counts, archive};
 use crate::backend::{Backend, Listing};
+use crate::backup::Backup;
 use crate::damage::{self, Packs};
 use crate::error::{Error, Result};
 use crate::files::Files;
 use crate::layout::SEGMENTS;
 use crate::lock::Mode;
-use crate::manifest::{Backup, FORMAT, Manifest};
 use crate::plan::Plan;
 use crate::repository::{Progress, Repository};
 use crate::resume::{self, Partial};
 use crate::source::Source;
+use manifest::{FORMAT, Manifest};
 use rustic_core::repofile::SnapshotFile;
 use rustic_core::{FileType, Id};
 use std::collections::BTreeMap;

@@ -1,13 +1,14 @@
 //! Reads the contents of backups.
 
 use crate::backend::{Backend, Listing};
+use crate::backup::Backup;
 use crate::cipher::Cipher;
 use crate::damage::{self, Packs};
 use crate::error::{Error, Result};
 use crate::layout::{DATA, MANIFEST, hash, object_path};
-use crate::manifest::{Backup, Manifest};
 use crate::segment_file::{self, SegmentFiles};
 use bytes::Bytes;
+use manifest::Manifest;
 use rustic_core::repofile::{BlobType, IndexBlob, Node, Tree};
 use rustic_core::{DataId, FileType, Id, IndexedFullStatus, TreeId};
 use std::collections::BTreeMap;

@@ -10,6 +10,7 @@
 
 mod archive;
 mod backend;
+mod backup;
 mod check;
 mod cipher;
 mod cluster;
@@ -20,7 +21,6 @@ mod error;
 mod files;
 mod layout;
 mod lock;
-mod manifest;
 mod order;
 mod pack_list;
 mod packer;
@@ -40,15 +40,16 @@ mod target;
 mod tests;
 mod verify;
 
+pub use backup::Backup;
 pub use check::{Depth, Problem};
 pub use cluster::SnapshotSource;
 pub use clusters::of_clusters;
 pub use create::Created;
 pub use error::Error;
-pub use manifest::{Backup, Manifest, Parameters};
+pub use manifest::{Manifest, Parameters, report};
 pub use order::expired;
 pub use packs::Pruned;
-pub use probe::Probe;
+pub use probe::probe;
 pub use repository::{Progress, Repository};
 pub use restore::{OnDamage, Restored};
 pub use select::{Choice, Selection, choose, taken_with_restored};

@@ -3,8 +3,9 @@
 //! A run takes the number after the highest that it sees. Concurrent runs may take the same one, and are
 //! then ordered by the numbers that the cluster has given to their snapshots.
 
-use crate::manifest::{Backup, Manifest};
+use crate::backup::Backup;
 use client::backup::{Dated, Retention, find_misdated, is_after};
+use manifest::Manifest;
 use rustic_core::Id;
 use std::collections::BTreeMap;
 
@@ -18,82 +19,17 @@ pub(crate) fn place(manifest: &mut Manifest, existing: &[Backup], overtaken_by: 
     manifest.sequence = overtaken_by.unwrap_or(highest.saturating_add(1));
     manifest.cluster_since = manifest.sequence;
     for Backup { manifest: other, .. } in existing {
-        if other.sequence == 0 {
-            manifest.unsequenced_unix_ms = manifest.unsequenced_unix_ms.max(other.unix_ms);
-        } else if other.cluster == manifest.cluster {
+        if other.cluster == manifest.cluster {
             manifest.cluster_since = manifest.cluster_since.min(other.cluster_since);
         }
     }
 }
 
-/// The place of a backup among those that have, or follow, one sequence number.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Rank {
-    Sequenced { snapshot_sequence: u64 },
-    Unsequenced(Lineage),
-}
-
-/// Release 0.3.0 has recorded only a date and a parent. A backup follows its parent whatever their dates.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Lineage {
-    /// The latest date of the backup and its ancestors.
-    unix_ms: u64,
-    /// The generations since the one with that date.
-    depth: u32,
-}
-
-/// Sorts `backups`, oldest first. One that records no cluster gets that of its volume's next backup.
+/// Sorts `backups`, oldest first.
 pub(crate) fn arrange(backups: &mut [Backup]) {
-    backups.sort_by_key(|backup| backup.manifest.unix_ms);
-    let lineages = lineages(backups);
-    // For each sequence number, the latest date that a backup without one can have if it came before.
-    let mut horizons = BTreeMap::<u64, u64>::new();
-    for Backup { manifest, .. } in backups.iter().filter(|backup| backup.manifest.sequence > 0) {
-        let horizon = horizons.entry(manifest.sequence).or_default();
-        *horizon = manifest.unix_ms.max(manifest.unsequenced_unix_ms).max(*horizon);
-    }
-    backups.sort_by_cached_key(|Backup { manifest, snapshot, .. }| {
-        let Some(lineage) = lineages.get(snapshot) else {
-            return (
-                manifest.sequence,
-                Rank::Sequenced { snapshot_sequence: manifest.snapshot_sequence },
-            );
-        };
-        // After a rollback, 0.3.0 adds backups that follow sequenced ones.
-        let followed = horizons.iter().rfind(|(_, horizon)| **horizon < manifest.unix_ms);
-        (followed.map_or(0, |(sequence, _)| *sequence), Rank::Unsequenced(*lineage))
+    backups.sort_by_key(|Backup { manifest, .. }| {
+        (manifest.sequence, manifest.snapshot_sequence, manifest.unix_ms)
     });
-
-    let mut clusters = BTreeMap::<String, String>::new();
-    for Backup { manifest, .. } in backups.iter_mut().rev() {
-        if !manifest.cluster.is_empty() {
-            clusters.insert(manifest.volume_id.clone(), manifest.cluster.clone());
-        } else if let Some(cluster) = clusters.get(&manifest.volume_id) {
-            manifest.cluster.clone_from(cluster);
-        }
-    }
-}
-
-/// The lineages of the backups without a sequence number. If they are sorted by date, the first pass finds
-/// nearly all.
-fn lineages(backups: &[Backup]) -> BTreeMap<Id, Lineage> {
-    let unsequenced = || backups.iter().filter(|backup| backup.manifest.sequence == 0);
-    let mut lineages = BTreeMap::new();
-    for backup in unsequenced() {
-        lineages.insert(backup.snapshot, Lineage { unix_ms: backup.manifest.unix_ms, depth: 0 });
-    }
-    let mut is_settled = false;
-    while !is_settled {
-        is_settled = true;
-        for backup in unsequenced() {
-            let Some(&parent) = backup.parent.and_then(|id| lineages.get(&id)) else { continue };
-            if lineages[&backup.snapshot] <= parent {
-                lineages.insert(backup.snapshot, Lineage { depth: parent.depth + 1, ..parent });
-                is_settled = false;
-            }
-        }
-    }
-    lineages
 }
 
 /// Sets [`Backup::misdated`] in arranged `backups`. `stored` has the time at which the target received each,
@@ -151,24 +87,20 @@ mod tests {
 
     const DAY: u64 = 86_400_000;
 
-    /// Writes one backup for each word, which is its day, and arranges them. With the prefix `old`, 0.3.0
-    /// writes it. With `+N`, it is of snapshot N, and began before the previous one was listed.
+    /// Writes one backup for each word, which is its day, and arranges them. With `+N`, it is of snapshot N,
+    /// and began before the previous one was listed.
     fn written(words: &str) -> Vec<Backup> {
         let mut backups: Vec<Backup> = Vec::new();
         for (index, word) in words.split(' ').enumerate() {
             let (day, concurrent) = word.split_once('+').unwrap_or((word, ""));
-            let unix_ms = day.trim_start_matches("old").parse::<u64>().expect("a day") * DAY;
+            let unix_ms = day.parse::<u64>().expect("a day") * DAY;
             let mut manifest = Manifest { volume: word.into(), unix_ms, ..Manifest::default() };
-            if !day.starts_with("old") {
-                manifest.cluster = "home".into();
-                manifest.snapshot_sequence = concurrent.parse().unwrap_or(index as u64 * 10);
-                let seen = if concurrent.is_empty() { index } else { index - 1 };
-                place(&mut manifest, &backups[..seen], None);
-            }
-            let latest = backups.iter().max_by_key(|backup| backup.manifest.unix_ms);
-            let parent = latest.map(|backup| backup.snapshot);
+            manifest.cluster = "home".into();
+            manifest.snapshot_sequence = concurrent.parse().unwrap_or(index as u64 * 10);
+            let seen = if concurrent.is_empty() { index } else { index - 1 };
+            place(&mut manifest, &backups[..seen], None);
             let snapshot = hash(word.as_bytes());
-            backups.push(Backup { manifest, snapshot, parent, ..Backup::default() });
+            backups.push(Backup { manifest, snapshot, ..Backup::default() });
         }
         backups.reverse();
         arrange(&mut backups);
@@ -181,17 +113,7 @@ mod tests {
 
     #[test]
     fn backups_are_listed_in_the_order_in_which_they_were_taken() {
-        for history in [
-            "1 2 3",
-            "1 11 2 3",
-            "5 6 1 7",
-            "old1 old2 3",
-            "old1 old11 old2 old3",
-            "old1 old11 2 3",
-            "old1 2 old3 old4 5",
-            "1 old11 2",
-            "1 9 2+11",
-        ] {
+        for history in ["1 2 3", "1 11 2 3", "5 6 1 7", "1 9 2+11"] {
             assert_eq!(words(&written(history)), history);
         }
         assert_eq!(
@@ -199,12 +121,6 @@ mod tests {
             "1 9+5 2",
             "the slower run had the earlier snapshot"
         );
-    }
-
-    #[test]
-    fn a_backup_of_0_3_0_belongs_to_the_cluster_that_continues_its_volume() {
-        assert_eq!(written("old1 2")[0].manifest.cluster, "home");
-        assert_eq!(written("old1 old2")[0].manifest.cluster, "");
     }
 
     #[test]
@@ -222,7 +138,6 @@ mod tests {
         for (history, today, stored_on, misdated, gone) in [
             ("1 2 3 12", 12, 12, "", "1 2 3"),
             ("1 2 12 3 4 5", 5, 5, "12", ""),
-            ("old1 old2 old12 old3", 3, 3, "old12", ""),
             // Our own clock is still ahead.
             ("1 2 3 12", 12, 3, "12", ""),
             ("1 2 12 3", 20, 20, "12", ""),

@@ -1,13 +1,14 @@
 //! Decides which segments of a snapshot a backup reads.
 
+use crate::backup::Backup;
 use crate::error::{Error, Result};
 use crate::files::Files;
 use crate::layout::{DATA, SEGMENTS};
-use crate::manifest::{Backup, FORMAT, FORMAT_WITH_LOST_BLOCKS, Manifest};
 use crate::resume::{self, Uploaded};
 use crate::segment_file::{SegmentFile, SegmentFiles};
 use crate::source::Source;
 use core::ops::Range;
+use manifest::{FORMAT, FORMAT_WITH_LOST_BLOCKS, Manifest};
 use rustic_core::Id;
 use rustic_core::repofile::{BlobType, Node};
 use std::collections::{BTreeMap, BTreeSet};

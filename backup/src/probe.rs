@@ -4,42 +4,29 @@ use crate::error::{Error, Result};
 use crate::repository::Repository;
 use crate::target::{TEST_OBJECTS, Target, is_refusal, name_wrong_setting};
 use core::ops::Range;
-use serde::Serialize;
+use manifest::report::Probe;
 
 const CONTENT: &[u8] = b"Holdfast has tested the target with this object. It may be deleted.\n";
 /// It touches neither end of the content.
 const RANGE: Range<usize> = 9..20;
 
-/// What was found out about a target that works.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Probe {
-    /// If so, the key opens it.
-    pub has_repository: bool,
-    /// These credentials cannot delete.
-    pub append_only: bool,
-    /// Deleted and overwritten objects stay as old versions.
-    pub versioned: bool,
-}
-
-impl Probe {
-    /// Opens the repository if there is one. Then writes an object, reads a range of it, lists it and
-    /// deletes it. No repository is created.
-    ///
-    /// # Errors
-    /// [`Error::Invalid`] names the wrong setting, or what the server cannot do. [`Error::Target`] if it
-    /// is unreachable or full.
-    pub fn run(target: &Target, password: &str) -> Result<Self> {
-        let has_repository = Repository::open(target, password)?.is_some();
-        let path = target.put_test_object(CONTENT).map_err(name_write_failure)?;
-        let read = read_back(target, &path);
-        let append_only = target.refuses_to_delete(&path);
-        read?;
-        let append_only = append_only?;
-        if !append_only && target.size(&path)?.is_some() {
-            return Err(unsuitable("still has an object that it has reported as deleted"));
-        }
-        Ok(Self { has_repository, append_only, versioned: target.is_versioned() })
+/// Opens the repository if there is one. Then writes an object, reads a range of it, lists it and
+/// deletes it. No repository is created.
+///
+/// # Errors
+/// [`Error::Invalid`] names the wrong setting, or what the server cannot do. [`Error::Target`] if it
+/// is unreachable or full.
+pub fn probe(target: &Target, password: &str) -> Result<Probe> {
+    let has_repository = Repository::open(target, password)?.is_some();
+    let path = target.put_test_object(CONTENT).map_err(name_write_failure)?;
+    let read = read_back(target, &path);
+    let append_only = target.refuses_to_delete(&path);
+    read?;
+    let append_only = append_only?;
+    if !append_only && target.size(&path)?.is_some() {
+        return Err(unsuitable("still has an object that it has reported as deleted"));
     }
+    Ok(Probe { has_repository, append_only, versioned: target.is_versioned() })
 }
 
 fn name_write_failure(error: Error) -> Error {

@@ -1,13 +1,13 @@
 //! Opens or creates a repository, and lists its backups.
 
 use crate::backend::{Backend, Listing};
+use crate::backup::Backup;
 use crate::cipher::Cipher;
 use crate::damage::{self, Packs};
 use crate::error::{Error, Result};
 use crate::files::{Files, Stranded};
 use crate::layout::object_path;
 use crate::lock::{INIT_LOCKS, Lock, Locks, Mode};
-use crate::manifest::Backup;
 use crate::order;
 use crate::target::{Target, name_wrong_setting};
 use client::backup::now_unix_ms;
@@ -177,9 +177,8 @@ impl Repository {
                 (None, Some(files)) => files.manifest(snapshot.tree)?,
                 (None, files) => files.insert(self.files(backend)?).manifest(snapshot.tree)?,
             };
-            let parent = snapshot.parent.map(|parent| *parent);
             let backup =
-                Backup { manifest, snapshot: id, tree: snapshot.tree, parent, ..Backup::default() };
+                Backup { manifest, snapshot: id, tree: snapshot.tree, ..Backup::default() };
             Ok::<_, Error>(Some(backup))
         };
         let mut backups = Vec::new();

@@ -1,10 +1,10 @@
 //! Writes a backup into a volume that was created for it.
 
+use crate::backup::Backup;
 use crate::cluster::retrying;
 use crate::error::{Error, Result};
 use crate::files::Files;
 use crate::layout::SEGMENTS;
-use crate::manifest::{Backup, Manifest};
 use crate::repository::{Progress, Repository};
 use client::Client;
 use client::api::import_request::Part;
@@ -12,6 +12,7 @@ use client::api::{ImageEnd, RestoreBegin, Volume};
 use core::cell::RefCell;
 use core::ops::Range;
 use futures::{StreamExt as _, stream};
+use manifest::Manifest;
 use rustic_core::repofile::Node;
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -65,6 +66,7 @@ impl Repository {
             if !volume.importing && volume.restored_from == backup.id() {
                 return Ok(volume);
             }
+            backup.check_format()?;
             check_fit(&backup.manifest, &volume)?;
             let replicas = client.for_replicas_of(&volume).await;
             let begin = RestoreBegin {
@@ -112,7 +114,6 @@ fn check_fit(manifest: &Manifest, volume: &Volume) -> Result<()> {
             format!("{found} does not suit the backup; accepted: {accepted}"),
         ))
     };
-    manifest.check_format()?;
     if volume.size_bytes < manifest.size_bytes {
         refuse(
             "size",

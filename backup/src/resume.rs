@@ -6,16 +6,17 @@
 //! pruned.
 
 use crate::backend::Backend;
+use crate::backup::Backup;
 use crate::cipher::Cipher;
 use crate::error::Result;
 use crate::files::Files;
 use crate::layout::{DATA, SEGMENTS, file_node, folder_name, folder_node, hash, segment_name};
-use crate::manifest::{Backup, Manifest};
 use crate::packer::Packer;
 use crate::repository::Repository;
 use crate::source::Source;
 use crate::target::Target;
 use client::backup::now_unix_ms;
+use manifest::Manifest;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile, Tree};
 use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};

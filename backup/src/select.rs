@@ -1,9 +1,9 @@
 //! Decides which backup a restore takes if it is given a name instead of an id. The members of a group
 //! return from one moment, or not at all.
 
+use crate::backup::Backup;
 use crate::clusters::Activity;
 use crate::error::{Error, Result};
-use crate::manifest::Backup;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A group holds a member back by at most this much. If the member has gone on for longer without the

@@ -10,8 +10,8 @@ mod nbd;
 mod overlay;
 mod recent;
 
+use crate::backup::Backup;
 use crate::error::Result;
-use crate::manifest::Backup;
 use crate::repository::Repository;
 use image::Image;
 use overlay::Overlay;

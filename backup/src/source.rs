@@ -1,7 +1,7 @@
 //! What a backup reads.
 
 use crate::error::Result;
-use crate::manifest::Manifest;
+use manifest::Manifest;
 
 /// A snapshot, in segments of 1 MiB.
 pub trait Source {

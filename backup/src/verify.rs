@@ -4,10 +4,10 @@
 //! records where it has got to in the name of a new object, so nothing is overwritten.
 
 use crate::backend::Listing;
+use crate::backup::Backup;
 use crate::damage;
 use crate::error::Result;
 use crate::lock::Mode;
-use crate::manifest::Backup;
 use crate::repository::{Progress, Repository};
 use client::backup::{is_after, now_unix_ms};
 use rustic_core::{FileType, Id};

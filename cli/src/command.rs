@@ -1,12 +1,17 @@
 //! Defines the top-level commands and runs the one that was given.
 
+use crate::adopt;
+use crate::bench;
+use crate::cluster::{self, failovers, pool};
+use crate::connection::ca;
 use crate::connection::relay;
 use crate::connection::target::TargetOptions;
-use crate::output::Output;
-use crate::{
-    adopt, bench, ca, cluster, failovers, gather, manual, orphan, pool, preflight, replica,
-    snapshot, space, status, support, transfer, uninstall, volume, why,
-};
+use crate::diagnosis::{status, support, why};
+use crate::gather;
+use crate::installation::{preflight, uninstall};
+use crate::terminal::manual;
+use crate::terminal::output::Output;
+use crate::volume::{self, orphan, replica, snapshot, space, transfer};
 use anyhow::Result;
 use clap::{Args as _, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use std::path::PathBuf;
@@ -210,19 +215,19 @@ pub async fn run() -> Result<ExitCode> {
             cluster::status(&options.connect().await?, output).await
         }
         Command::Cluster(cluster::ClusterCommand::Recover(arguments)) => {
-            crate::recover::recover(&options.connect().await?, arguments, output).await
+            crate::cluster::recover::recover(&options.connect().await?, arguments, output).await
         }
         Command::Cluster(cluster::ClusterCommand::Version) => {
-            crate::upgrade::version(&options.connect().await?, output).await
+            crate::cluster::upgrade::version(&options.connect().await?, output).await
         }
         Command::Cluster(cluster::ClusterCommand::Finalize(confirmation)) => {
-            crate::upgrade::finalize(&options.connect().await?, confirmation, output).await
+            crate::cluster::upgrade::finalize(&options.connect().await?, confirmation, output).await
         }
         Command::Cluster(cluster::ClusterCommand::FailureTimeout(arguments)) => {
-            crate::failure_timeout::run(&options.connect().await?, arguments, output).await
+            crate::cluster::failure_timeout::run(&options.connect().await?, arguments, output).await
         }
         Command::Node(NodeCommands::Admit { node }) => {
-            crate::admit::admit(&options, &node, output).await
+            crate::cluster::admit::admit(&options, &node, output).await
         }
         Command::Node(NodeCommands::Manage(command)) => {
             cluster::node(&options.connect().await?, command, output).await
@@ -233,7 +238,7 @@ pub async fn run() -> Result<ExitCode> {
             if let volume::VolumeCommand::Revert(arguments) = &command
                 && let Some(kubectl) = options.kubernetes()?
             {
-                crate::revert::check_pods(&kubectl, arguments).await?;
+                crate::volume::revert::check_pods(&kubectl, arguments).await?;
             }
             volume::volume(&options.connect().await?, command, output).await
         }

@@ -8,57 +8,23 @@
 // Some helpers serve only `holdfast backup`.
 #![cfg_attr(not(feature = "backup"), allow(dead_code, unused_imports))]
 
-mod admit;
 mod adopt;
-mod archive;
 #[cfg(feature = "backup")]
 mod backups;
 #[cfg(not(feature = "backup"))]
-#[path = "no_backups.rs"]
+#[path = "backups/left_out.rs"]
 mod backups;
 pub mod bench;
-mod ca;
 mod cluster;
 pub mod command;
-pub mod confirm;
 pub mod connection;
-mod detach;
-mod drain;
-mod failovers;
-mod failure_timeout;
+mod diagnosis;
 mod gather;
-mod key_files;
-mod lost_files;
-mod manual;
-mod node_job;
-mod orphan;
-pub mod output;
-mod pool;
-mod preflight;
-pub mod progress;
-mod recover;
-mod redact;
-mod replace_disk;
-mod replica;
-mod revert;
-mod salvage;
-mod scrub;
-mod settings;
-mod snapshot;
-mod snapshot_wait;
-mod space;
-mod status;
-mod support;
+mod installation;
+pub mod terminal;
 #[cfg(test)]
 mod testing;
-mod tls;
-mod topology;
-mod transfer;
-mod uninstall;
-mod upgrade;
-mod user;
 mod volume;
-mod why;
 
 use std::io;
 use std::process::ExitCode;
@@ -80,7 +46,7 @@ pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> 
         .init();
     match program.await {
         Ok(status) => status,
-        Err(error) if output::is_broken_pipe(&error) => ExitCode::SUCCESS,
+        Err(error) if terminal::output::is_broken_pipe(&error) => ExitCode::SUCCESS,
         Err(error) => {
             let message = format!("{error:#}");
             eprintln!("holdfast: {message}");

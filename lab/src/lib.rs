@@ -48,6 +48,7 @@ pub mod runbook;
 pub mod shares;
 pub mod soak;
 pub mod state;
+pub mod wait;
 pub mod wall_clock;
 pub mod witness;
 

@@ -162,16 +162,7 @@ pub(crate) fn only_child(pid: i32) -> Option<ProcessId> {
 
 /// Polls `done` every 10 ms. Returns true once it holds, or false after `limit`.
 pub fn wait_until(limit: Duration, mut done: impl FnMut() -> bool) -> bool {
-    let end = crate::clock::now().after(limit);
-    loop {
-        if done() {
-            return true;
-        }
-        if crate::clock::now() >= end {
-            return false;
-        }
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    kit::wait::poll(limit, Duration::from_millis(10), || done().then_some(())).is_some()
 }
 
 #[cfg(test)]

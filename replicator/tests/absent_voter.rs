@@ -22,7 +22,7 @@ async fn removing_the_absent_voter_raises_the_cluster_version() {
     let absent = &before.nodes[2];
     assert_eq!(absent.name, "unregistered-3");
     assert_eq!((absent.state(), absent.raft_role()), (NodeState::Unknown, RaftRole::Voter));
-    assert_eq!(before.version, 1);
+    assert_eq!(before.version, Versions::SUPPORTED.oldest.0);
 
     client.remove_node_with(request).await.unwrap();
     let newest = Versions::SUPPORTED.newest.0;

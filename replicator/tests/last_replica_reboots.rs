@@ -2,7 +2,6 @@
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::api::{CreateVolumeRequest, ModifyVolumeRequest, MoveReplicaRequest};
-use metadata::ClusterVersion;
 
 const SIZE: u64 = 16 << 20;
 
@@ -10,10 +9,6 @@ const SIZE: u64 = 16 << 20;
 async fn another_replica_can_be_moved_afterwards_without_a_new_attach() {
     let mut cluster = Cluster::start().await;
     let client = cluster.client(2);
-    until("the cluster version is raised", async || {
-        client.get_cluster().await.ok().filter(|view| view.version >= ClusterVersion::INTEGRITY.0)
-    })
-    .await;
     let request = CreateVolumeRequest { repl: 1, ..volume_of("v", SIZE) };
     let mut volume = client.create_volume(request).await.unwrap();
     let id = volume.volume_id;

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::layout::hash;
-use crate::manifest::Manifest;
 use crate::order::{arrange, place};
+use manifest::Manifest;
 
 const DAY: u64 = 86_400_000;
 
 /// A run is `[CLUSTER:]NAME,NAME[@SCHEDULE]`, or `-` for a day without one. The backup of a name with `!`
-/// was not published. A cluster with `*` has restored its volumes, and `old` is release 0.3.0.
+/// was not published. A cluster with `*` has restored its volumes.
 fn history(runs: &str) -> Vec<Backup> {
     let mut backups = Vec::new();
     for (day, run) in (1..).zip(runs.split(' ')) {
@@ -20,10 +20,8 @@ fn history(runs: &str) -> Vec<Backup> {
             taken_with: names.split(',').map(|name| name.replace('!', "")).collect(),
             ..Manifest::default()
         };
-        if cluster != "old" {
-            manifest.cluster = cluster.replace('*', "");
-            place(&mut manifest, &backups, None);
-        }
+        manifest.cluster = cluster.replace('*', "");
+        place(&mut manifest, &backups, None);
         if cluster.ends_with('*') {
             manifest.restored_from = "a backup".into();
         }
@@ -103,12 +101,6 @@ fn a_restore_takes_its_own_cluster_or_the_last_of_a_succession() {
         // The rebuilt cluster began with an empty volume. Its successor was told which to take.
         ("a:db b:db", "c", "db=cluster?"),
         ("a:db b:db c*:db", "d", "db=3"),
-        ("old:db", "a", "db=1"),
-        ("old:db a*:db", "b", "db=2"),
-        ("old:db a:db", "a", "db=2"),
-        // One of two clusters still runs 0.3.0.
-        ("prod:db old:db", "prod", "db=1"),
-        ("old:db test*:db old:db test*:db", "new", "db=cluster?"),
     ] {
         let selection = Selection { own_cluster, ..Selection::default() };
         assert_eq!(chosen(&history(runs), selection), expected, "{runs} in {own_cluster}");
@@ -130,10 +122,10 @@ fn a_continued_restore_keeps_the_moment_of_what_it_has_restored() {
 
 #[test]
 fn a_refusal_names_candidates_that_can_be_chosen() {
-    let backups = history("old:db production:db test*:db production:db");
+    let backups = history("other:db production:db test*:db production:db");
     let refusal = choose(&backups, Selection::default()).remove("db").and_then(Result::err);
     let message = refusal.expect("it is refused").to_string();
-    for (cluster, expected) in [("unknown", "db=1"), ("producti", "db=4"), ("test", "db=3")] {
+    for (cluster, expected) in [("other", "db=1"), ("producti", "db=4"), ("test", "db=3")] {
         assert!(message.contains(&format!("{cluster} (last backup")), "{message}");
         assert_eq!(
             chosen(&backups, Selection { cluster: Some(cluster), ..Selection::default() }),

@@ -5,13 +5,14 @@
 
 use super::recent::Recent;
 use crate::backend::{Backend, Listing};
+use crate::backup::Backup;
 use crate::error::{Error, Result};
 use crate::files::Files;
 use crate::layout::SEGMENTS;
-use crate::manifest::{Backup, Manifest};
 use crate::repository::Repository;
 use bytes::Bytes;
 use encryption::{DataKey, Passphrase, SectorCipher};
+use manifest::Manifest;
 use rustic_core::FileType;
 use rustic_core::repofile::Node;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +64,7 @@ impl Image {
         backup: Backup,
         passphrase: Option<Vec<u8>>,
     ) -> Result<Self> {
-        backup.manifest.check_format()?;
+        backup.check_format()?;
         Ok(Self {
             lost_offsets: backup.manifest.lost_offsets.iter().copied().collect(),
             cipher: cipher(&backup.manifest, passphrase)?,

@@ -3,7 +3,8 @@
 use super::store::{Fault, Store};
 use super::{Fixture, target};
 use crate::lock::Mode::{Exclusive, Shared};
-use crate::{Depth, Error, Probe, Pruned, Repository};
+use crate::report::Probe;
+use crate::{Depth, Error, Pruned, Repository};
 use core::time::Duration;
 
 #[test]
@@ -81,7 +82,7 @@ fn the_probe_tells_targets_apart() {
     for (fault, expected) in cases {
         let store = Store::default();
         store.set(fault);
-        match (Probe::run(&target(&store), "key"), expected) {
+        match (crate::probe(&target(&store), "key"), expected) {
             (Ok(probe), Ok(append_only)) => {
                 assert_eq!(probe, Probe { has_repository: false, append_only, versioned: false });
             }

@@ -1,6 +1,6 @@
 //! Answers of S3 servers that the end-to-end tests cannot run, from a small HTTP server.
 
-use crate::{Error, Probe, Target};
+use crate::{Error, Target};
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -92,7 +92,7 @@ fn a_wrong_setting_is_named() {
         ),
     ];
     for (answer, beginning) in cases {
-        let error = Probe::run(&target(&[], move |_| answer.clone()), "key").unwrap_err();
+        let error = crate::probe(&target(&[], move |_| answer.clone()), "key").unwrap_err();
         assert!(error.to_string().starts_with(beginning), "{error}");
     }
 }

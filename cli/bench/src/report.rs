@@ -1,7 +1,7 @@
 //! Turns the measured rounds into a table, JSON and a summary in prose.
 
 use crate::load::WORKLOADS;
-use cli::output::Table;
+use cli::terminal::output::Table;
 use serde_json::{Value, json};
 
 /// The results of one workload. Each list has one value per round, or is empty if not measured.

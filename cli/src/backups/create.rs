@@ -1,13 +1,11 @@
 //! `holdfast backup create` and `upload`.
 
 use super::in_cluster;
-use super::repository::{
-    IfMissing, RepositoryOptions, check_version, invalid, to_json, wait, warn_about,
-};
+use super::repository::{IfMissing, RepositoryOptions, invalid, to_json, wait, warn_about};
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, Table, parse_nonzero_size, size};
-use crate::progress::{Progress, Unit};
-use crate::snapshot_wait::until_taken;
+use crate::terminal::output::{Output, Table, parse_nonzero_size, size};
+use crate::terminal::progress::{Progress, Unit};
+use crate::volume::snapshot_wait::until_taken;
 use anyhow::{Context as _, Result};
 use backup::{Created, Repository, SnapshotSource, Source};
 use client::api::Volume;
@@ -74,7 +72,6 @@ pub fn create(options: &TargetOptions, arguments: &CreateArguments, output: Outp
     let target_digest = digest(common.repository.target()?.location().as_bytes());
     let series = Series::of_backups(&format!("{MANUAL}{}", &target_digest[..8]));
     let client = wait(options.connect_for_images())?;
-    check_version(&client)?;
     let volumes =
         volumes.iter().map(|name| wait(client.find_volume(name))).collect::<Result<Vec<_>, _>>()?;
     let labels = labels(options, &volumes)?;

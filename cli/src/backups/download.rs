@@ -5,7 +5,7 @@ use super::repository::{RepositoryOptions, invalid, not_found, to_json, wait};
 use super::restore::{progress, to_continue, warn_about_missing};
 use crate::adopt::Record;
 use crate::connection::target::TargetOptions;
-use crate::output::Output;
+use crate::terminal::output::Output;
 use crate::volume;
 use anyhow::{Context as _, Result};
 use backup::{Backup, Error, Manifest, OnDamage, Repository};

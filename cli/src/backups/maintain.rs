@@ -2,10 +2,10 @@
 
 use super::in_cluster;
 use super::repository::{RepositoryOptions, is_called, not_found, show, to_json, warn_about};
-use crate::confirm::Confirmation;
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, Table, rfc3339, size};
-use crate::progress::{Progress, Unit};
+use crate::terminal::confirm::Confirmation;
+use crate::terminal::output::{Output, Table, rfc3339, size};
+use crate::terminal::progress::{Progress, Unit};
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Depth, Problem, Pruned, Repository};
 use client::backup::{Retention, parse_age};
@@ -51,13 +51,13 @@ pub fn verify(repository: &RepositoryOptions, output: Output) -> Result<()> {
     let verified = repository.verify(&|done, all| progress.bytes(done, all, ""))?;
     drop(progress);
     warn_about(&verified.damaged_backups);
-    let fields = json!({
-        "verified_unix_ms": verified.verified_unix_ms,
-        "read_bytes": verified.read_bytes,
-        "damaged_packs": verified.damaged_packs,
-        "damaged_backups": verified.damaged_backups.len(),
-    });
-    output.show(&fields, || {
+    let report = backup::report::Verification {
+        verified_unix_ms: verified.verified_unix_ms,
+        read_bytes: verified.read_bytes,
+        damaged_packs: verified.damaged_packs,
+        damaged_backups: verified.damaged_backups.len(),
+    };
+    output.show(&json!(report), || {
         let mut table = Table::new(&["READ", "DAMAGED PACKS", "DAMAGED BACKUPS", "ALL READ SINCE"]);
         table.row([
             size(verified.read_bytes),

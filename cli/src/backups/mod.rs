@@ -11,7 +11,7 @@ mod restore;
 mod serve;
 
 use crate::connection::target::TargetOptions;
-use crate::output::Output;
+use crate::terminal::output::Output;
 use anyhow::Result;
 use std::process::ExitCode;
 

@@ -1,14 +1,14 @@
 //! `holdfast backup check --access`, which needs no cluster.
 
 use super::repository::RepositoryOptions;
-use crate::output::Output;
+use crate::terminal::output::Output;
 use anyhow::Result;
-use backup::Probe;
+use backup::report::Probe;
 use serde_json::json;
 
 pub fn probe(repository: &RepositoryOptions, output: Output) -> Result<()> {
     let target = repository.target()?;
-    let probe = Probe::run(&target, &repository.key()?)?;
+    let probe = backup::probe(&target, &repository.key()?)?;
     if output.json {
         return output.line(&json!(probe).to_string());
     }

@@ -2,12 +2,9 @@
 
 use super::in_cluster::ClusterTarget;
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, Table, ago, rfc3339, size};
+use crate::terminal::output::{Output, Table, ago, rfc3339, size};
 use anyhow::{Context as _, Result, ensure};
 use backup::{Backup, Error, Repository, Target};
-use client::Client;
-use client::api::ClusterView;
-use client::backup::{CLUSTER_VERSION, NOT_FINALIZED};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
@@ -150,14 +147,6 @@ pub fn wait<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Handle::current().block_on(future)
 }
 
-pub fn check_version(client: &Client) -> Result<()> {
-    ensure!(
-        wait(client.view_cluster(ClusterView::NeedsAttention))?.version >= CLUSTER_VERSION,
-        NOT_FINALIZED
-    );
-    Ok(())
-}
-
 /// Whether `text` is the backup's claim, its volume or its id.
 pub fn is_called(backup: &Backup, text: &str) -> bool {
     let manifest = &backup.manifest;
@@ -169,16 +158,7 @@ pub fn not_found(text: &str) -> Error {
 }
 
 pub fn to_json(backup: &Backup) -> Value {
-    let mut fields = json!(backup.manifest);
-    fields["id"] = json!(backup.id());
-    fields["misdated"] = json!(backup.misdated);
-    fields["damaged"] = json!(backup.damaged);
-    fields["verified_unix_ms"] = json!(backup.verified_unix_ms);
-    fields["encrypted"] = json!(backup.manifest.wrapped_key.is_some());
-    if let Some(object) = fields.as_object_mut() {
-        object.remove("wrapped_key");
-    }
-    fields
+    json!(backup.report())
 }
 
 /// Names the backups that have a wrong date, or lack data.

@@ -2,12 +2,12 @@
 
 use super::choice::{ChoiceOptions, Chooser};
 use super::in_cluster::{self, Claims, Request};
-use super::repository::{RepositoryOptions, check_version, invalid, show, wait};
+use super::repository::{RepositoryOptions, invalid, show, wait};
 use crate::adopt::{self, Record};
-use crate::confirm::Confirmation;
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, Table, rfc3339, size};
-use crate::progress::{Progress, Unit};
+use crate::terminal::confirm::Confirmation;
+use crate::terminal::output::{Output, Table, rfc3339, size};
+use crate::terminal::progress::{Progress, Unit};
 use crate::volume;
 use anyhow::{Context as _, Result, bail, ensure};
 use backup::{Backup, Manifest, OnDamage, Repository, Restored, taken_with_restored};
@@ -20,7 +20,6 @@ use core::ops::Range;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::json;
-use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("what").required(true))]
@@ -140,13 +139,12 @@ pub fn restore(
         return Err(invalid("--in-place", reason.into()).into());
     }
     let repository = arguments.repository.open()?;
-    let mut all = repository.list()?;
+    let all = repository.list()?;
     if arguments.dry_run {
-        return dry_run(options, arguments, all, output);
+        return dry_run(options, arguments, &all, output);
     }
     let client = wait(options.connect_for_images())?;
-    check_version(&client)?;
-    let own_cluster = claim_own_backups(&client, &mut all)?;
+    let own_cluster = own_cluster_id(&client)?;
     let chosen = arguments.select(&all, &own_cluster)?;
     if arguments.backups.is_empty() {
         show_plan(options, &chosen)?;
@@ -220,7 +218,7 @@ fn show_plan(options: &TargetOptions, chosen: &[Result<Backup>]) -> Result<()> {
 fn dry_run(
     options: &TargetOptions,
     arguments: &RestoreArguments,
-    mut all: Vec<Backup>,
+    all: &[Backup],
     output: Output,
 ) -> Result<()> {
     let mut own_cluster = String::new();
@@ -228,14 +226,14 @@ fn dry_run(
         all.windows(2).any(|pair| pair[0].manifest.cluster != pair[1].manifest.cluster);
     if has_several && arguments.choice.cluster.is_none() {
         let connected = wait(options.connect_for_images());
-        match connected.and_then(|client| claim_own_backups(&client, &mut all)) {
+        match connected.and_then(|client| own_cluster_id(&client)) {
             Ok(id) => own_cluster = id,
             Err(error) => {
                 eprintln!("No cluster answers ({error}), so this is the choice of a new one.")
             }
         }
     }
-    let choices = arguments.select(&all, &own_cluster)?;
+    let choices = arguments.select(all, &own_cluster)?;
     let count = choices.len();
     let mut chosen = Vec::new();
     for choice in choices {
@@ -249,16 +247,8 @@ fn dry_run(
     Ok(())
 }
 
-/// Returns the cluster's id, and gives it to the backups of its volumes that record no cluster.
-fn claim_own_backups(client: &Client, all: &mut [Backup]) -> Result<String> {
-    let cluster = wait(client.get_cluster())?;
-    let volumes = BTreeSet::from_iter(cluster.volumes.iter().map(|volume| &volume.volume_id));
-    for Backup { manifest, .. } in all {
-        if manifest.cluster.is_empty() && volumes.contains(&manifest.volume_id) {
-            manifest.cluster.clone_from(&cluster.cluster_id);
-        }
-    }
-    Ok(cluster.cluster_id)
+fn own_cluster_id(client: &Client) -> Result<String> {
+    Ok(wait(client.get_cluster())?.cluster_id)
 }
 
 fn show_restored(restored: &[Restored], output: Output) -> Result<()> {

@@ -2,8 +2,8 @@
 
 use super::choice::{ChoiceOptions, Chooser};
 use super::repository::{RepositoryOptions, invalid, wait};
-use crate::key_files;
-use crate::output::rfc3339;
+use crate::terminal::output::rfc3339;
+use crate::volume::key_files;
 use anyhow::{Context as _, Result};
 use backup::Disk;
 use std::fs::{self, Permissions};

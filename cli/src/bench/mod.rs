@@ -8,7 +8,7 @@ pub mod scratch;
 use crate::connection::hedge::EXEC_TIMEOUT;
 use crate::connection::own_pods;
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, parse_nonzero_size};
+use crate::terminal::output::{Output, parse_nonzero_size};
 use anyhow::{Context as _, Result, ensure};
 use client::api::CreateVolumeRequest;
 use scratch::Sweeper;

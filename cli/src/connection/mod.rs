@@ -12,6 +12,7 @@
 //! Reading order: `target`, `session`, then `certificate` and `relay`.
 
 pub(crate) mod api;
+pub(crate) mod ca;
 pub(crate) mod certificate;
 pub(crate) mod hedge;
 pub(crate) mod kubectl;

@@ -153,7 +153,7 @@ impl TargetOptions {
     /// If there is no endpoint, one is malformed, or the credentials cannot be read.
     async fn connect_directly(&self) -> Result<Target> {
         if let Some(path) = &self.credentials {
-            crate::ca::renew(path).await;
+            crate::connection::ca::renew(path).await;
         }
         let credentials = self.credentials.as_deref().map(Credentials::follow).transpose()?;
         let host = std::env::var(client::backup::HOST_VARIABLE).ok();

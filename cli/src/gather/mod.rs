@@ -1,17 +1,19 @@
 //! Gathers the input of `status`, `why` and `support`: from the replicators and Kubernetes, or from a
 //! support archive.
 
+pub(crate) mod archive;
 pub mod control_plane;
 pub mod objects;
+pub(crate) mod redact;
 
-use crate::archive::{self, KUBERNETES, STATE};
 use crate::connection::certificate::CaUnavailable;
 use crate::connection::hedge::{self, EXEC_TIMEOUT};
 use crate::connection::kubectl::Kubectl;
 use crate::connection::own_pods::{self, NodePod};
 use crate::connection::target::{Target, TargetOptions};
-use crate::output::Output;
+use crate::terminal::output::Output;
 use anyhow::{Result, anyhow};
+use archive::{KUBERNETES, STATE};
 use client::api::{Diagnostics, Node, Snapshot};
 use futures::future::join_all;
 use health::binding::{unbound, usable};

@@ -9,8 +9,7 @@ use std::collections::BTreeMap;
 use thiserror::Error;
 use types::{ClusterId, ErrorCode, NodeId};
 
-/// Precedes the owner of an id that is no longer live. No node name contains a slash, so release 0.3.0
-/// refuses such an id too.
+/// Precedes the owner of an id that is no longer live. No node name contains a slash.
 const FORMER: &str = "former/";
 
 /// Why a node may not have an id.
@@ -43,9 +42,6 @@ impl NodeIds {
 
     /// Makes `id` the only live id of `node`. `admission` has the comma-separated keys that an
     /// administrator allows it to replace.
-    ///
-    /// Release 0.3.0 has recorded every id of a node as live. The one that the node requests first is
-    /// the one that it uses.
     pub fn claim(
         &mut self,
         cluster: ClusterId,
@@ -61,18 +57,12 @@ impl NodeIds {
                 return Err(ClaimError::Taken { id, owner: owner.to_owned() });
             }
         }
-        let mut live = Vec::new();
-        for (key, owner) in &self.0 {
-            if owner == node && key.starts_with(&prefix) {
-                live.push(key.clone());
+        let live = self.0.iter().find(|(key, owner)| *owner == node && key.starts_with(&prefix));
+        if let Some(live) = live.map(|(key, _)| key.clone()).filter(|live| *live != wanted) {
+            if !admission.split(',').any(|admitted| admitted == live) {
+                return Err(ClaimError::NotAdmitted { id, node: node.to_owned() });
             }
-        }
-        let may_replace = |key: &String| admission.split(',').any(|admitted| admitted == key);
-        if !live.contains(&wanted) && !live.iter().all(may_replace) {
-            return Err(ClaimError::NotAdmitted { id, node: node.to_owned() });
-        }
-        for key in live {
-            self.0.insert(key, format!("{FORMER}{node}"));
+            self.0.insert(live, format!("{FORMER}{node}"));
         }
         self.0.insert(wanted, node.to_owned());
         Ok(())
@@ -117,19 +107,6 @@ mod tests {
             ("c", 1, None, "taken"),
         ];
         play(NodeIds::default(), &steps);
-    }
-
-    #[test]
-    fn record_of_an_older_release_keeps_the_id_in_use() {
-        let cluster = ClusterId::default();
-        let owners = [1, 4, 9].map(|id| (format!("{cluster}/{id}"), "a".to_owned()));
-        let steps = [
-            ("a", 5, None, "not admitted"),
-            ("a", 4, None, "granted"),
-            ("a", 1, None, "not admitted"),
-            ("a", 9, None, "not admitted"),
-        ];
-        play(NodeIds(owners.into()), &steps);
     }
 
     #[test]

@@ -637,7 +637,7 @@ fn drain_protection_can_be_switched_off() {
     assert!(!text.contains("holdfast-guard") && !text.contains("drain-protection"));
 }
 
-/// `kubectl apply` deletes no guard, but it removes a port. Release 0.3.0 has only port 443.
+/// `kubectl apply` deletes no guard, but it removes a port.
 #[test]
 fn port_of_the_guards_exists_only_with_drain_protection() {
     for (enabled, expected) in [(true, vec![443, 7430]), (false, vec![443])] {

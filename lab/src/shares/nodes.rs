@@ -5,16 +5,14 @@ use crate::machine::Job;
 use crate::net::Filter;
 use crate::state::State;
 use crate::{daemons, exec};
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use nix::sys::signal::Signal;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
 /// The timeout of every step. It only ends a hang.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(180);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Runs the script `$1` as the [`Job`] with the path `$0`.
 const RUN_JOB: &str = r#"sh -euc "$1"; echo $? >"$0.ending"; mv "$0.ending" "$0.ended""#;
 
@@ -98,14 +96,4 @@ pub fn isolate(lab: &Lab, node: u64) -> Result<()> {
 /// As [`Lab::set_filter`].
 pub fn reconnect(lab: &Lab, node: u64) -> Result<()> {
     lab.set_filter(node, None, Filter::default())
-}
-
-/// Polls `done` until it returns true. `what` describes that state for the error.
-pub(super) async fn until(what: &str, mut done: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + TIMEOUT;
-    while !done().await? {
-        ensure!(Instant::now() < end, "{what}: not within {TIMEOUT:?}");
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }

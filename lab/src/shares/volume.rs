@@ -1,10 +1,11 @@
 //! One shared volume, and what kubelet and the failover controller would do with it.
 
-use super::nodes::{self, TIMEOUT, until};
+use super::nodes::{self, TIMEOUT};
 use crate::cluster::Lab;
 use crate::kubelet::{Claim, Kubelet};
 use crate::machine::Job;
 use crate::rpc;
+use crate::wait::eventually;
 use anyhow::{Context as _, Result};
 use client::api::NodeState;
 use proto::csi::Volume;
@@ -23,7 +24,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn server(lab: &Lab, volume_id: &str) -> Result<u64> {
     let client = lab.client(lab.controller_node)?;
     let mut server = 0;
-    until("the volume has a server", async || {
+    eventually("the volume has a server", async || {
         let volume = client.get_volume(volume_id).await.unwrap_or_default();
         let share = volume.share.unwrap_or_default();
         server = share.server;
@@ -132,7 +133,7 @@ impl Share {
     pub async fn fence(&self, failed: &[u64]) -> Result<()> {
         let others = (1..=self.lab.nodes).filter(|node| !failed.contains(node));
         let control = rpc::replicators(&self.lab.layout, others)?.with_deadline(CALL_TIMEOUT);
-        until("the failed nodes are fenced", async || {
+        eventually("the failed nodes are fenced", async || {
             let Ok(volume) = control.get_volume(self.id()).await else { return Ok(false) };
             let mut complete = true;
             for client in
@@ -152,7 +153,7 @@ impl Share {
     /// Waits until all nodes are up and all replicas are in sync.
     pub async fn wait_healthy(&self) -> Result<()> {
         let control = self.lab.client(self.lab.controller_node)?.with_deadline(CALL_TIMEOUT);
-        until("all nodes are up and all replicas in sync", async || {
+        eventually("all nodes are up and all replicas in sync", async || {
             let Ok(cluster) = control.get_cluster().await else { return Ok(false) };
             let Ok(volume) = control.get_volume(self.id()).await else { return Ok(false) };
             Ok(cluster.nodes.iter().all(|node| node.state() == NodeState::Up)

@@ -1,10 +1,10 @@
 //! The pods that run [`super::writer`] on a shared volume, one on each node.
 
 use super::history::{History, LEDGER_ENTRIES, check_counter, check_ledger};
-use super::nodes::until;
 use super::volume::Share;
 use crate::daemons::HOLDFAST_LAB;
 use crate::machine::Job;
+use crate::wait::eventually;
 use anyhow::{Context as _, Result, ensure};
 use std::collections::BTreeMap;
 use std::fs;
@@ -22,7 +22,7 @@ impl Pod {
     }
 
     pub async fn wait_for_exit(&self) -> Result<()> {
-        until(&format!("{} exits", self.name), async || Ok(self.job.has_ended())).await
+        eventually(&format!("{} exits", self.name), async || Ok(self.job.has_ended())).await
     }
 }
 
@@ -94,7 +94,7 @@ impl Workload {
     /// Waits until each running pod has read back and replaced all entries of its ledger.
     pub async fn wait_for_progress(&self) -> Result<()> {
         let before = self.histories();
-        until("every pod commits", async || {
+        eventually("every pod commits", async || {
             let mut done = true;
             for (node, index) in &self.running {
                 let pod = &self.pods[*index];

@@ -12,11 +12,6 @@ use crate::api::{GroupSnapshot, RecordBackupRequest, Snapshot};
 use crate::{Client, Error};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The cluster version that backups and restores need.
-pub const CLUSTER_VERSION: u32 = 2;
-/// The error message for a cluster whose version is below [`CLUSTER_VERSION`].
-pub const NOT_FINALIZED: &str =
-    "backups need cluster version 2: upgrade all nodes, and run `holdfast cluster finalize`";
 /// Group snapshots whose names start with this are deleted with any of their volumes.
 pub const BASE_PREFIX: &str = "holdfast-backup/";
 /// The start of the names of a SnapshotSchedule's group snapshots.

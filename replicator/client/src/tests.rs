@@ -205,7 +205,7 @@ async fn images_go_to_the_nearest_replica_that_can_be_reached() {
         replica("one", "10.0.0.1:7420", InSync),
         replica("two", "10.0.0.2:7420", InSync),
         replica("down", "10.0.0.3:7420", Down),
-        replica("of 0.3.0", "", InSync),
+        replica("without an address", "", InSync),
         replica("lying", "unix:///run/other.sock", InSync),
     ];
     let volume = api::Volume { replicas, ..api::Volume::default() };

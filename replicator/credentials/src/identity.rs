@@ -137,7 +137,7 @@ impl TlsIdentity {
             .with_cert_resolver(own_certificates.clone());
         Cipher::of_this_processor().apply_to(&mut server);
         // Disable session resumption, so that a removed node cannot come back through an old
-        // session. A 0.3.0 peer with kernel TLS would also close the connection on a ticket.
+        // session.
         server.send_tls13_tickets = 0;
         let cas = trusted.subjects();
         let verifier = WebPkiServerVerifier::builder_with_provider(trusted, provider())

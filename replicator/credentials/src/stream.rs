@@ -102,7 +102,7 @@ pub async fn connect_unix(
     });
     if !adds_no_rights {
         match secure(credentials, UnixStream::connect(path).await?, None).await {
-            // The daemon runs release 0.3.0, or has no valid certificate. It can still say what is wrong,
+            // The daemon has no valid certificate. It can still say what is wrong,
             // and the permissions of the path authenticate it.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 tracing::debug!(%error, path = %path.display(), "continuing without a certificate");

@@ -60,8 +60,7 @@ impl fmt::Display for Subject {
 }
 
 impl Subject {
-    /// The DNS names in its certificate. The first that a node can parse decides, so a role that release
-    /// 0.3.0 does not know is followed by the nearest one that it does.
+    /// The DNS names in its certificate.
     #[must_use]
     pub fn names(self, cluster: ClusterId) -> Vec<String> {
         let labels = match self {
@@ -71,10 +70,10 @@ impl Subject {
             Self::Scraper => vec!["scraper".to_owned()],
             Self::Administrator => vec!["administrator".to_owned()],
             Self::Observer => vec!["observer".to_owned()],
-            Self::Operator => vec!["operator".to_owned(), "controller".to_owned()],
-            Self::Web => vec!["web".to_owned(), "observer".to_owned()],
+            Self::Operator => vec!["operator".to_owned()],
+            Self::Web => vec!["web".to_owned()],
             Self::Mover => vec!["mover".to_owned()],
-            Self::GroupMover(group) => vec![format!("mover-{group}"), "mover".to_owned()],
+            Self::GroupMover(group) => vec![format!("mover-{group}")],
             Self::Restorer(volume) => vec![format!("restorer-{volume}")],
         };
         let names = labels.into_iter().map(|label| format!("{label}.{cluster}.{DOMAIN}"));

@@ -66,7 +66,7 @@ pub enum DataError {
     Unreachable(ReplicaId),
     /// The replicas could not be compared: the volume is not active, or its ISR changed meanwhile.
     #[error(
-        "the replicas were not compared: another comparison is running, the volume is not active, or an in-sync replica is unreachable or runs release 0.3.0; try again later"
+        "the replicas were not compared: another comparison is running, the volume is not active, or an in-sync replica is unreachable; try again later"
     )]
     Comparison,
     /// A replica dropped out of a comparison.

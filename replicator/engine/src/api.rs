@@ -183,7 +183,7 @@ pub enum Input {
 /// What [`Input::Lost`] does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LostAction {
-    /// Makes reads of the block fail until it is overwritten. No replica may run release 0.3.0.
+    /// Makes reads of the block fail until it is overwritten.
     Mark,
     /// Writes zeros to the block, but only if no replica can read it.
     Accept,

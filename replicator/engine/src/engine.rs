@@ -85,7 +85,6 @@ use types::{Instant, IoError, REGION};
 ///     clean: true,
 ///     same_boot: true,
 ///     write_back: false,
-///     checks: true,
 ///     opening_mark: true,
 ///     unverified: false,
 ///     boot: Default::default(),

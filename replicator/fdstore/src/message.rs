@@ -68,7 +68,7 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
 mod tests {
     use super::*;
 
-    /// An fd store of release 0.2.0 may still be running under any later daemon.
+    /// An fd store of release 0.4.0 may still be running under any later daemon.
     #[test]
     fn messages_of_the_first_release_stay_valid_and_may_gain_fields() -> io::Result<()> {
         let device = r#"{"volume":"v","mount":"/m","backing":"/m/b","ublk":null,"note":"n"}"#;

@@ -11,7 +11,6 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::PoisonError;
-use std::time::{Duration, Instant};
 
 fn run(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().unwrap();
@@ -89,7 +88,9 @@ impl Unshared {
         // The shell prints its line before the exec, so wait for the new command name.
         let comm = format!("/proc/{}/comm", child.id());
         let child = Self(child);
-        eventually("the child runs sleep", || std::fs::read_to_string(&comm).unwrap() == "sleep\n");
+        kit::wait::until("the child runs sleep", || {
+            std::fs::read_to_string(&comm).unwrap() == "sleep\n"
+        });
         child
     }
 }
@@ -98,14 +99,6 @@ impl Drop for Unshared {
     fn drop(&mut self) {
         self.0.kill().unwrap();
         self.0.wait().unwrap();
-    }
-}
-
-fn eventually(what: &str, done: impl Fn() -> bool) {
-    let begun = Instant::now();
-    while !done() {
-        assert!(begun.elapsed() < Duration::from_secs(30), "{what}");
-        std::thread::sleep(Duration::from_millis(10));
     }
 }
 
@@ -150,7 +143,7 @@ fn users_are_found_in_other_mount_namespaces() {
     assert!(!named(&users, &disk.at(""), &unshared) && users.iter().any(of_file), "{users:?}");
     assert!(!disk.is_free());
     drop(unshared);
-    eventually("the file is closed", || disk.is_free());
+    kit::wait::until("the file is closed", || disk.is_free());
     assert_eq!(disk.users(), []);
 
     let held = File::open(&disk.device).unwrap();
@@ -169,14 +162,14 @@ fn a_frozen_filesystem_without_a_mount_is_thawed() {
         run("fsfreeze", &["--freeze", disk.at("").to_str().unwrap()]);
         disk.unmount();
         // A child of another test holds this process's descriptors until its exec.
-        eventually("only the freeze holds the device", || {
+        kit::wait::until("only the freeze holds the device", || {
             !disk.is_free() && disk.users().is_empty()
         });
         let hidden = Superblock::on(&disk.device).unwrap().unwrap();
         assert!(hidden.thaw().unwrap());
         hidden.sync().unwrap();
         drop(hidden);
-        eventually("the device is released", || disk.is_free());
+        kit::wait::until("the device is released", || disk.is_free());
         disk.mount();
         assert_eq!(std::fs::read(disk.at("ledger")).unwrap(), b"row 1");
     }

@@ -527,23 +527,6 @@ impl Command {
     #[must_use]
     pub const fn since(&self) -> ClusterVersion {
         match self {
-            Self::RecordBackup { sequence: Some(_), .. }
-            | Self::AddReplica { replica: NewReplica { seed: Some(_), .. }, .. }
-            | Self::MoveReplica { to: NewReplica { seed: Some(_), .. }, .. } => {
-                ClusterVersion::INTEGRITY
-            }
-            Self::JoinShare { .. }
-            | Self::LeaveShare { .. }
-            | Self::ConfirmShare { .. }
-            | Self::AllowMigration { .. }
-            | Self::BeginMigration { .. }
-            | Self::EndMigration { .. }
-            | Self::AbortMigration { .. }
-            | Self::FenceClient { .. } => ClusterVersion::INTEGRITY,
-            Self::RecordBackup { .. } | Self::RecordRestore { .. } => ClusterVersion::BACKUPS,
-            Self::RecordLoss { .. } | Self::RecordComparison { .. } | Self::AcceptLoss { .. } => {
-                ClusterVersion::INTEGRITY
-            }
             Self::GrowIsr { met_damage: true, .. }
             | Self::ReportLoss { .. }
             | Self::Scrubbed { .. }

@@ -15,13 +15,9 @@ pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 pub struct ClusterVersion(pub u32);
 
 impl ClusterVersion {
-    /// The version of release 0.2.0. A new cluster starts with it, so that its first log is the
+    /// The version of release 0.4.0. A new cluster starts with it, so that its first log is the
     /// same in all builds.
-    pub const FIRST: Self = Self(1);
-    /// The version of release 0.3.0, which records backups and restores.
-    pub const BACKUPS: Self = Self(2);
-    /// The version of release 0.4.0.
-    pub const INTEGRITY: Self = Self(3);
+    pub const FIRST: Self = Self(3);
     /// The version of release 0.5.0.
     pub const LAST_COPY: Self = Self(4);
 }
@@ -39,27 +35,49 @@ impl fmt::Display for ClusterVersion {
 }
 
 /// The cluster versions in which a build can take part, including both ends.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Versions {
     pub oldest: ClusterVersion,
     pub newest: ClusterVersion,
+}
+
+impl Default for Versions {
+    /// Those of a node that has never said. They are part of the replicated state, so they cannot change.
+    fn default() -> Self {
+        Self { oldest: ClusterVersion(1), newest: ClusterVersion(1) }
+    }
 }
 
 /// A build cannot take part in a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
     "{} the cluster has version {cluster}, but Holdfast {RELEASE} supports cluster {supported}; \
-     run a release that supports version {cluster} (docs/upgrade.md)",
-    ErrorCode::VersionMismatch
+     {} (docs/upgrade.md)",
+    ErrorCode::VersionMismatch,
+    self.way_out()
 )]
 pub struct UnsupportedVersion {
     pub cluster: ClusterVersion,
     pub supported: Versions,
 }
 
+impl UnsupportedVersion {
+    fn way_out(&self) -> String {
+        if self.cluster < ClusterVersion::FIRST {
+            return "first upgrade to 0.4.0 (commit 158efed4), and run `holdfast cluster finalize`"
+                .into();
+        }
+        format!("run a release that supports version {}", self.cluster)
+    }
+}
+
 impl Versions {
     /// Those of this build.
     pub const SUPPORTED: Self = Self { oldest: ClusterVersion::FIRST, newest: ClusterVersion(4) };
+
+    /// Those of the catalogs that this build reads. A pool that was missing during an upgrade still has an
+    /// older catalog, which is no reason to give it up.
+    pub const OF_CATALOGS: Self = Self { oldest: ClusterVersion(1), ..Self::SUPPORTED };
 
     #[must_use]
     pub fn contains(self, version: ClusterVersion) -> bool {
@@ -100,7 +118,7 @@ impl fmt::Display for Versions {
 /// The software that a node runs. The default stands for a node that has never said.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Build {
-    /// Such as `0.2.0`. Informational only.
+    /// Such as `0.4.0`. Informational only.
     pub release: String,
     pub versions: Versions,
 }

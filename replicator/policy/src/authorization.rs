@@ -10,7 +10,7 @@ mod tests;
 
 use crate::fence::fence_instance;
 use core::cmp::Ordering;
-use metadata::{Attachment, ClusterVersion, Command, FailoverStep, Lifecycle, State};
+use metadata::{Attachment, Command, FailoverStep, Lifecycle, State};
 use types::{EngineInstance, Epoch, NodeId, SnapshotId, VolumeId};
 
 /// Why the leader refuses to propose a command for another node.
@@ -30,13 +30,6 @@ pub enum Denial {
     /// Probably a delayed but honest report from a node that used to have the volume attached. The
     /// engine of the current epoch detects failures itself.
     Late { volume: VolumeId, current: Epoch },
-}
-
-/// Whether members still have an administrator's rights. Release 0.3.0 needs them, because its CLI uses a
-/// node's certificate. The empty state of a node that has lost its log grants nothing.
-#[must_use]
-pub fn nodes_are_administrators(state: &State) -> bool {
-    state.version < ClusterVersion::INTEGRITY && !state.nodes.is_empty()
 }
 
 /// Whether `node` has joined and was not removed. An initial voter has no record before its first heartbeat.
@@ -68,14 +61,13 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
             Ordering::Greater => Some(Denial::NotGranted(*epoch)),
         }
     };
-    let restricted = |denial| (!nodes_are_administrators(state)).then_some(denial);
     // For commands without an epoch, which an honest node may send just after it has lost the volume.
     let late_unless_attached = |volume: &VolumeId| {
         let record = state.volumes.get(volume)?;
         if record.attachment.attached_node() == Some(proposer) {
             return None;
         }
-        restricted(Denial::Late { volume: *volume, current: record.epoch })
+        Some(Denial::Late { volume: *volume, current: record.epoch })
     };
     // There is no wildcard, so that each new command needs a decision.
     match command {
@@ -119,12 +111,12 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         Command::ReplicaAhead { found, .. } => only(state.replica(found.replica)?.1.node),
         Command::SalvageVolume { from, .. } => {
             let foreign = state.replica(from.replica).and_then(|(_, replica)| only(replica.node));
-            foreign.or(restricted(Denial::NeedsMandate))
+            foreign.or(Some(Denial::NeedsMandate))
         }
         Command::RemovePool { at } => only(at.node),
-        Command::AdoptReplica(adoption) => only(adoption.node).or(restricted(Denial::NeedsMandate)),
+        Command::AdoptReplica(adoption) => only(adoption.node).or(Some(Denial::NeedsMandate)),
         Command::AdoptSnapshot(_) | Command::DeleteOrphanSnapshot { .. } => {
-            restricted(Denial::NeedsMandate)
+            Some(Denial::NeedsMandate)
         }
         // If the volume is not attached, any node may report this: the attach that found the
         // failure may have been aborted since.
@@ -185,7 +177,7 @@ pub fn denial(state: &State, proposer: NodeId, command: &Command) -> Option<Deni
         | Command::FenceClient { .. }
         | Command::AbortMigration { .. }
         | Command::RecordBackup { .. }
-        | Command::RecordFailover { .. } => restricted(Denial::Administrative),
+        | Command::RecordFailover { .. } => Some(Denial::Administrative),
     }
 }
 

@@ -8,9 +8,7 @@
 use crate::sharing::Shares;
 use core::cell::RefCell;
 use metadata::placement::Free;
-use metadata::{
-    ClusterVersion, Lifecycle, Location, Replica, ReplicaState, State, Volume, VolumeKey,
-};
+use metadata::{Lifecycle, Location, Replica, ReplicaState, State, Volume, VolumeKey};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use store::{PoolStats, ReplicaInfo};
@@ -60,15 +58,6 @@ impl Pool {
         let sealed = replicas.iter().map(|r| (r.replica, r.sealed.0)).collect();
         let shares = Shares::of(replicas);
         Self { free, reserve, allocated, available, limited, snapshots, sealed, shares }
-    }
-
-    /// Leaves out what the leader of a cluster of this `version` may not understand (R33).
-    #[must_use]
-    pub fn for_version(self, version: ClusterVersion) -> Self {
-        if version >= ClusterVersion::INTEGRITY {
-            return self;
-        }
-        Self { sealed: BTreeMap::new(), shares: Shares::default(), ..self }
     }
 
     /// The bytes of `replica` that its head does not share with another replica.

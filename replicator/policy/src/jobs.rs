@@ -13,9 +13,7 @@ use crate::liveness::STALL_THRESHOLD;
 use crate::replace::awaits_scrub;
 use crate::targets::{Targets, another_replica};
 use core::time::Duration;
-use metadata::{
-    ClusterVersion, Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
-};
+use metadata::{Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Instant, NodeId, PoolId, ReplicaId, VolumeId};
 
@@ -383,10 +381,6 @@ fn jobs_of(
     };
     let engine_node = volume.attachment.attached_node();
     let engine_is_down = engine_node.is_some_and(|node| state.is_down(node));
-    // A node of release 0.3.0 reports no progress.
-    let engine_is_old = engine_node
-        .and_then(|node| state.nodes.get(&node))
-        .is_some_and(|node| node.build.versions.newest < ClusterVersion::INTEGRITY);
     let is_served = state.has_live_replica(volume) && !engine_is_down;
     let is_live = volume.lifecycle == Lifecycle::Live;
     let due = volume.backups.unwrap_or_default().due_unix_ms;
@@ -406,7 +400,7 @@ fn jobs_of(
             jobs.push((kind, Subject::Volume(volume.volume)));
         }
     }
-    if !is_served || engine_is_old || !volume.is_replicated() {
+    if !is_served || !volume.is_replicated() {
         return jobs;
     }
 

@@ -387,7 +387,7 @@ pub fn as_found(found: &ReplicaInfo) -> FoundReplica {
 /// The additions to the format that pools may use in a cluster of this `version` (R33).
 pub fn features(version: ClusterVersion) -> impl Iterator<Item = PoolFeature> {
     let all = [
-        (ClusterVersion::INTEGRITY, PoolFeature::CopyBack),
+        (ClusterVersion::FIRST, PoolFeature::CopyBack),
         (ClusterVersion::LAST_COPY, PoolFeature::RedundantJournal),
     ];
     all.into_iter().filter(move |(since, _)| *since <= version).map(|(_, feature)| feature)

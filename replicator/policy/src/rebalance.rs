@@ -23,9 +23,7 @@ use metadata::placement::{
     Load, NEARLY_FULL_PERCENT, group_replicas, has_class, headroom, ineligible, is_stable, ratio,
     siblings,
 };
-use metadata::{
-    Attachment, ClusterVersion, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume,
-};
+use metadata::{Attachment, Lifecycle, Location, PoolMode, Replica, ReplicaState, State, Volume};
 use std::collections::BTreeMap;
 use types::{Instant, NodeId};
 
@@ -264,11 +262,8 @@ impl<'s> Search<'s> {
     ) -> Option<Candidate<'s>> {
         let state = self.targets.state;
         let busy = volume.internal || volume.expanding.is_some() || volume.unconfirmed;
-        // Moving a clone or its source away from the other would take space instead of freeing it. Before
-        // version 3, the pools do not report what they share.
-        let may_share = state.version < ClusterVersion::INTEGRITY
-            && volume.source.is_some_and(|source| source.snapshot().is_some());
-        let shares = may_share || self.targets.is_mostly_shared(replica);
+        // Moving a clone or its source away from the other would take space instead of freeing it.
+        let shares = self.targets.is_mostly_shared(replica);
         if busy
             || shares && reason != Reason::Locality
             || !is_stable(state, volume)

@@ -118,10 +118,10 @@ mod tests {
     #[test]
     fn any_trouble_restarts_the_wait() {
         use NodeStatus::{Down, Up};
-        let healthy = state(2, Up);
+        let healthy = state(4, Up);
         assert_eq!(Upgrade::default().due(&healthy, LEADER, || false, Instant(0)), None);
         for (newest, status, degraded, hash) in
-            [(1, Up, false, 1), (2, Down, false, 1), (2, Up, true, 1), (2, Up, false, 2)]
+            [(3, Up, false, 1), (4, Down, false, 1), (4, Up, true, 1), (4, Up, false, 2)]
         {
             let mut upgrade = Upgrade::new(Some(Duration::from_nanos(10)));
             upgrade.compare(NODE, OURS, OURS);
@@ -130,7 +130,7 @@ mod tests {
             assert_eq!(upgrade.due(&state(newest, status), LEADER, || degraded, Instant(10)), None);
             upgrade.compare(NODE, OURS, OURS);
             let due = [11, 20, 21].map(|now| upgrade.due(&healthy, LEADER, || false, Instant(now)));
-            assert_eq!(due, [None, None, Some(ClusterVersion(2))]);
+            assert_eq!(due, [None, None, Some(ClusterVersion(4))]);
             upgrade.restarted(NODE);
             assert_eq!(upgrade.due(&healthy, LEADER, || false, Instant(99)), None);
         }

@@ -19,7 +19,7 @@ use types::VolumeId;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Memory {
     Key,
-    /// A [`data::WriteBackLog`]. Release 0.3.0 removes it from the fd store, and so cannot outdate it.
+    /// A [`data::WriteBackLog`].
     WriteBackLog,
 }
 

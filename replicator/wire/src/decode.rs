@@ -509,7 +509,6 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
                 same_boot: fields.small & 1 != 0,
                 write_back: fields.small & 4 != 0,
                 clean: fields.small & 2 != 0,
-                checks: fields.small & 8 != 0,
                 unverified: fields.small & 16 != 0,
                 opening_mark: fields.small & 32 != 0,
                 boot: BootId::from_bytes(id_at(bytes, 16)),

@@ -410,10 +410,11 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             bytes[0..8].copy_from_slice(&info.last_closed.epoch.0.to_le_bytes());
             bytes[8..12].copy_from_slice(&info.last_closed.era.0.to_le_bytes());
             bytes[16..32].copy_from_slice(info.boot.as_bytes());
+            // Without bit 3, an engine of 0.4.0 would not check or repair the replica.
             let small = u8::from(info.same_boot)
                 | u8::from(info.clean) << 1
                 | u8::from(info.write_back) << 2
-                | u8::from(info.checks) << 3
+                | 1 << 3
                 | u8::from(info.unverified) << 4
                 | u8::from(info.opening_mark) << 5;
             let fields =

@@ -235,8 +235,6 @@ pub struct SealInfo {
     pub clean: bool,
     /// [`IsrMark::write_back`] of the replica's mark.
     pub write_back: bool,
-    /// Whether the replica supports [`Request::Check`] and the other requests that are newer than 0.3.0.
-    pub checks: bool,
     /// Whether the replica supports [`Request::OpeningMark`], which 0.4.0 does not.
     pub opening_mark: bool,
     /// Whether [`Request::Unverified`] would list any region.

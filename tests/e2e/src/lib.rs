@@ -12,7 +12,7 @@ mod stamper;
 pub use scrape::scrape;
 pub use stamper::{Stamped, Stamper};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use client::Client;
 use client::api::{CreateVolumeRequest, Volume};
 use lab::layout::Layout;
@@ -25,10 +25,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
 
-/// How long a test waits for a state. It exists only to end a hang, so it is generous.
-pub const TIMEOUT: Duration = Duration::from_secs(180);
+pub use lab::wait::{TIMEOUT, eventually};
 
 /// A restart that takes longer than this risks the leader's 3 s timeout for a silent node.
 const SLOW_RESTART: Duration = Duration::from_millis(1500);
@@ -236,21 +234,6 @@ pub async fn restart_replicator(lab: &Lab, node: u64, signal: Signal) -> Result<
     drop(restarting);
     pauser.join().map_err(|_| anyhow::anyhow!("the thread that pauses the peers panicked"))??;
     lab.wait_ready([node]).await
-}
-
-/// Polls `done` until it returns true. `what` describes the state for the error.
-///
-/// # Errors
-/// If `done` fails, or [`TIMEOUT`] expires.
-pub async fn eventually(what: &str, mut done: impl AsyncFnMut() -> Result<bool>) -> Result<()> {
-    let end = Instant::now() + TIMEOUT;
-    while !done().await? {
-        if Instant::now() >= end {
-            bail!("{what}: not within {TIMEOUT:?}");
-        }
-        sleep(Duration::from_millis(50)).await;
-    }
-    Ok(())
 }
 
 /// Waits until node `via` reports every replica of a volume as in sync.

@@ -62,7 +62,6 @@ fn frames() -> Vec<Frame> {
             last_closed: above,
             same_boot: true,
             write_back: true,
-            checks: true,
             opening_mark: true,
             unverified: true,
             clean: false,

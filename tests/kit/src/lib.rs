@@ -1,7 +1,7 @@
 //! Shared parts of the test harnesses: seeded randomness, a fake disk, self-describing blocks, test
 //! ids, and daemons on the loopback interface.
 //!
-//! Only [`daemon`] may do I/O or read a clock, because a seed has to replay identically everywhere.
+//! Only [`daemon`] and [`wait`] may do I/O or read a clock, because a seed has to replay identically everywhere.
 #![forbid(unsafe_code)]
 
 pub mod content;
@@ -10,6 +10,7 @@ pub mod disk;
 pub mod ids;
 pub mod read_errors;
 mod rng;
+pub mod wait;
 
 pub use rng::Rng;
 

@@ -17,7 +17,7 @@ pub mod services;
 pub mod stateful_set;
 pub mod timed_cut;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The timeout for every wait. It only ends a hang, so it is many times the expected duration.
 pub const TIMEOUT: Duration = Duration::from_secs(600);
@@ -25,15 +25,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(600);
 pub const KUBECTL_TIMEOUT: &str = "--timeout=600s";
 
 /// Calls `check` until it returns a value. Returns `None` after `timeout`.
-pub fn poll<T>(timeout: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
-    let begun = Instant::now();
-    loop {
-        if let Some(found) = check() {
-            return Some(found);
-        }
-        if begun.elapsed() > timeout {
-            return None;
-        }
-        std::thread::sleep(Duration::from_millis(500));
-    }
+pub fn poll<T>(timeout: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
+    // Most checks start kubectl, which takes CPU time from the cluster.
+    kit::wait::poll(timeout, Duration::from_millis(500), check)
 }

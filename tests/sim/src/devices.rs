@@ -33,7 +33,7 @@ impl World {
         let mut inherited: Vec<Box<dyn InheritedDevice>> = Vec::new();
         for ((_, volume), device) in self.devices.0.iter().filter(|((node, _), _)| *node == n) {
             let logged = device.unreplicated.values().filter(|bytes| !bytes.is_empty());
-            // Some devices go without the log, as after an upgrade from 0.3.0.
+            // The fd store may have lost the log.
             let unreplicated =
                 if self.rng.one_in(4) { None } else { Some(logged.cloned().collect()) };
             let handle = Handle::new(&world, n, *volume);

@@ -80,7 +80,10 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("k8s", &["client", "proto", "csi-common"]),
     ("ca", &["types", "credentials", "k8s", "resources"]),
     ("failover", &["types", "client", "proto", "csi-common", "k8s"]),
-    ("backup-controller", &["types", "client", "csi-common", "health", "k8s", "ca", "resources"]),
+    (
+        "backup-controller",
+        &["types", "client", "csi-common", "health", "k8s", "ca", "manifest", "resources"],
+    ),
     ("webhook", &["client", "health", "k8s", "listener", "types"]),
     ("monitor", &["client", "health", "k8s", "resources"]),
     ("metrics", &["client", "credentials", "health", "listener", "monitor"]),
@@ -106,7 +109,8 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("lab", &["types", "hostio", "frontend", "client", "proto", "health", "kit"]),
     ("manifests", &[]),
     ("health", &["types", "client", "resources"]),
-    ("backup", &["types", "client", "encryption"]),
+    ("manifest", &["client"]),
+    ("backup", &["types", "client", "encryption", "manifest"]),
     ("cli", &["types", "health", "client", "backup", "resources"]),
     ("volume-bench", &["types", "hostio", "client", "cli"]),
     ("kit", &["types", "wire"]),
@@ -134,7 +138,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "control",
         ],
     ),
-    ("kubernetes", &[]),
+    ("kubernetes", &["kit"]),
     (
         "bench",
         &[

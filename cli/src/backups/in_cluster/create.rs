@@ -1,7 +1,7 @@
 //! Runs the schedules of a target at once, and follows their backups.
 
 use super::{ClusterTarget, NOT_STARTED, Narrator, POLL_INTERVAL, time_text};
-use crate::output::{Output, Table};
+use crate::terminal::output::{Output, Table};
 use anyhow::{Context as _, Result, bail, ensure};
 use health::binding::handle;
 use health::kubernetes::volume_name;

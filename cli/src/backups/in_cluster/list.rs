@@ -3,7 +3,7 @@
 use super::{ClusterTarget, POLL_INTERVAL, choose, invalid, time_text};
 use crate::connection::kubectl::{Forbidden, Kubectl};
 use crate::connection::target::TargetOptions;
-use crate::output::{Output, Table, size};
+use crate::terminal::output::{Output, Table, size};
 use anyhow::{Context as _, Result, bail, ensure};
 use core::time::Duration;
 use health::restores::LIST_NOW_ANNOTATION;

@@ -2,8 +2,8 @@
 
 use super::list::claim_of;
 use super::{ClusterTarget, NOT_STARTED, Narrator, POLL_INTERVAL, time_text};
-use crate::confirm::Confirmation;
-use crate::output::{Output, Table};
+use crate::terminal::confirm::Confirmation;
+use crate::terminal::output::{Output, Table};
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use resources::meta::{self, full_name};

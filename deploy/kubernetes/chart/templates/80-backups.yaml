@@ -1,5 +1,5 @@
 {{- if .Values.backups.enabled }}
-{{- /* The definitions are generated from the types in controller/resources. They are rendered here, because Helm does not install the
+{{- /* The definitions are generated from the types in resources. They are rendered here, because Helm does not install the
 folder crds/ in an upgrade. */}}
 {{- range .Files.Get "files/definitions.json" | mustFromJson }}
 apiVersion: apiextensions.k8s.io/v1

@@ -160,11 +160,6 @@ impl Soak {
         };
         let cluster = Cluster::new(Lab::up(&plan).await?)?;
         let pools = Pools::create(cluster.clone(), POOL_BYTES)?;
-        eventually("the cluster version allows backups", async || {
-            ensure!(cluster.leader.get_cluster().await?.version >= client::backup::CLUSTER_VERSION);
-            Ok(())
-        })
-        .await?;
         let mut tenants = Vec::new();
         for (letter, repl) in TENANTS {
             tenants.push(Tenant::create(cluster.clone(), letter, repl).await?);

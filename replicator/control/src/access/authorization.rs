@@ -10,7 +10,6 @@ use crate::status::denied;
 use client::api::EventKind;
 use core::task::{Context, Poll};
 use credentials::Credentials;
-use policy::authorization::{is_member, nodes_are_administrators};
 use std::sync::Arc;
 use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Service, http};
@@ -42,9 +41,7 @@ async fn check(node: &Node, caller: &Caller, path: &str) -> Result<(), Status> {
             members::check_member(node, other).await?;
         }
     }
-    let has_former_rights =
-        caller.node().is_some_and(|id| is_member(&state, id)) && nodes_are_administrators(&state);
-    if call.is_permitted(subject, here) || (has_former_rights && call.was_permitted_to_nodes()) {
+    if call.is_permitted(subject, here) {
         return Ok(());
     }
     Err(refusal(node, caller, path))

@@ -76,8 +76,6 @@ const OWN_DAEMON: &[&str] = &[
     "SyncFilesystems",
     "WatchShares",
 ];
-/// Those of [`OWN_DAEMON`] that the CLI of release 0.3.0 also makes at other nodes.
-const FORMERLY_REMOTE: &[&str] = &["DetachVolume", "GetDiagnostics", "ResizeDevice"];
 /// The calls with which a node that is not a member asks to become one.
 const JOIN: &[&str] = &["AddNode", "Heartbeat", "Rejoin"];
 /// Calls besides [`READ_ONLY`] that need no event: they reveal no data and change nothing, or are an event.
@@ -115,11 +113,6 @@ impl<'p> Call<'p> {
             Subject::Scraper => &[],
         };
         lists.iter().any(|list| list.contains(&self.name))
-    }
-
-    /// Whether release 0.3.0 permitted this call to every node.
-    pub fn was_permitted_to_nodes(self) -> bool {
-        !OWN_DAEMON.contains(&self.name) || FORMERLY_REMOTE.contains(&self.name)
     }
 
     pub fn asks_to_join(self) -> bool {

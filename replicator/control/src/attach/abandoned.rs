@@ -1,13 +1,12 @@
 //! Ends the attachments that Raft records for this node, but that have no engine, and the migrations
 //! that have no device.
 
-use super::attachments::{Local, Origin};
 use super::end;
+use super::operations::Origin;
 use super::part::Attacher;
-use super::standby::Role;
+use super::state::Role;
 use core::time::Duration;
 use metadata::{State, Volume, VolumeKey};
-use policy::attachment::is_ours;
 use std::sync::Arc;
 use types::VolumeId;
 
@@ -34,7 +33,7 @@ pub(super) async fn release_dead(attacher: Arc<Attacher>) {
         };
         for volume in &dead {
             // A running operation means that the attachment is alive, or is about to be replaced.
-            let Ok(_operation) = attacher.attachments.begin_as(*volume, Origin::Internal) else {
+            let Ok(_operation) = attacher.operations.begin_as(*volume, Origin::Internal) else {
                 continue;
             };
             let state = node.meta.state();
@@ -77,7 +76,7 @@ pub(super) async fn end_migrations(attacher: Arc<Attacher>) {
             let is_abandoned = || !node.restarting() && attacher.attachments.role(volume).is_none();
             // Checked again under the lock, which an attach holds until the device exists.
             if is_abandoned()
-                && let Ok(_operation) = attacher.attachments.begin_as(volume, Origin::Internal)
+                && let Ok(_operation) = attacher.operations.begin_as(volume, Origin::Internal)
                 && is_abandoned()
                 && let Err(status) = end::leave_migration(node, volume).await
             {
@@ -96,11 +95,10 @@ pub(super) async fn end_migrations(attacher: Arc<Attacher>) {
 /// protected by their running operation; those left for the next daemon by the `restarting` check.
 fn is_dead(attacher: &Attacher, state: &State, record: &Volume) -> bool {
     let volume = record.volume;
-    let locals = attacher.attachments.inner();
-    let ours = |local: &Local| match local.standby {
+    let is_alive = attacher.attachments.get(volume).is_some_and(|attachment| {
         // A target keeps the volume between its attempts to start an engine.
-        Some(_) => local.role() == Some(Role::Target),
-        None => is_ours(state, volume, local.epoch, local.instance),
-    };
-    !attacher.node.restarting() && !locals.get(&volume).is_some_and(ours)
+        attachment.role() == Some(Role::Target)
+            || (attachment.has_engine() && attachment.is_granted(state, volume))
+    });
+    !is_alive && !attacher.node.restarting()
 }

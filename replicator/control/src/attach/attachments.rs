@@ -1,270 +1,138 @@
-//! The node-local state of attachments, and a per-volume lock that allows one operation at a time.
+//! Owns the attachments of this node. Other code gets copies of them, and changes them only by events.
 
 use super::device::Device;
-use super::standby::{Phase, Role, Standby};
-use client::api;
+use super::state::{Attachment, Event, Role, Route};
 use core::time::Duration;
-use runtime::{Instant, timeout_at};
+use runtime::Instant;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use tokio::sync::Notify;
-use tonic::Status;
-use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::{Notify, watch};
+use types::{EngineInstance, Epoch, VolumeId};
 
-/// How long a request waits for a background operation on the volume to end.
-const BACKGROUND_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Checking a device reads sysfs, which is too expensive to do for every heartbeat.
 const DEVICE_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// The node-local state of one attachment.
-pub(super) struct Local {
-    pub(super) epoch: Epoch,
-    pub(super) instance: EngineInstance,
-    /// `None` until I/O may start.
-    pub(super) device: Option<Arc<dyn Device>>,
-    /// Set, to the reason, once the device can never write again. Unless it is the source of a migration,
-    /// its reads fail too.
-    pub(super) failed: Option<String>,
-    /// Set while the device's requests are diverted. `epoch` is then one of the source.
-    pub(super) standby: Option<Arc<Standby>>,
+/// Identifies an engine in Raft's record.
+pub(super) struct Engine {
+    pub epoch: Epoch,
+    pub instance: EngineInstance,
 }
 
-impl Local {
-    /// Its part in a migration, if the device works without an engine.
-    pub(super) fn role(&self) -> Option<Role> {
-        self.standby.as_ref().filter(|standby| standby.is_live()).map(|standby| standby.role)
-    }
-}
-
-/// All attachments of this node.
 #[derive(Default)]
 pub(super) struct Attachments {
-    inner: Mutex<BTreeMap<VolumeId, Local>>,
-    busy: Arc<Busy>,
-    /// Pods' mounts of earlier attachments, as reported by csi-node.
-    dead: Mutex<Vec<api::DeadMount>>,
+    by_volume: watch::Sender<BTreeMap<VolumeId, Attachment>>,
     /// When [`Self::failed`] next checks that the devices still exist.
     device_check: Mutex<Option<Instant>>,
-    /// Notified when the target of a migration has become an ordinary attachment.
-    pub(super) switched: Notify,
+    switched: Notify,
 }
 
 impl Attachments {
-    pub(super) fn inner(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Local>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Begins an attachment. The caller has the volume's lock, and has torn down any earlier one.
+    pub fn insert(&self, volume: VolumeId, attachment: Attachment) {
+        self.by_volume.send_modify(|all| drop(all.insert(volume, attachment)));
     }
 
-    /// The volumes attached here on which all I/O fails. A device that was detached by hand is
+    /// Changes the state of an attachment, and returns the attachment as it was before. Returns `None`, and
+    /// changes nothing, if there is none or `event` does not apply to it.
+    pub fn apply(&self, volume: VolumeId, event: Event) -> Option<Attachment> {
+        let is_switch = matches!(event, Event::Switch(_));
+        let mut before = None;
+        self.by_volume.send_if_modified(|all| {
+            if let Some(current) = all.get_mut(&volume)
+                && let Some(next) = current.after(event)
+            {
+                before = Some(core::mem::replace(current, next));
+            }
+            before.is_some()
+        });
+        if is_switch {
+            self.switched.notify_one();
+        }
+        before
+    }
+
+    /// Ends an attachment whose device and engine are gone.
+    pub fn remove(&self, volume: VolumeId) {
+        self.by_volume.send_modify(|all| drop(all.remove(&volume)));
+    }
+
+    /// Applies [`Event::Fail`]. Returns false if the attachment had failed already, or is gone.
+    pub fn fail(&self, volume: VolumeId, epoch: Epoch, reason: &str) -> bool {
+        self.apply(volume, Event::Fail { epoch, reason: reason.to_owned() }).is_some()
+    }
+
+    pub fn get(&self, volume: VolumeId) -> Option<Attachment> {
+        self.by_volume.borrow().get(&volume).cloned()
+    }
+
+    /// The device of `volume`, even if it has failed.
+    pub fn device(&self, volume: VolumeId) -> Option<Arc<dyn Device>> {
+        self.get(volume)?.device().cloned()
+    }
+
+    /// See [`Attachment::writable_device`].
+    pub fn writable_device(&self, volume: VolumeId) -> Option<Arc<dyn Device>> {
+        self.get(volume)?.writable_device().cloned()
+    }
+
+    pub fn role(&self, volume: VolumeId) -> Option<Role> {
+        self.get(volume)?.role()
+    }
+
+    /// The volumes that are attached here, or being attached.
+    pub fn volumes(&self) -> Vec<VolumeId> {
+        self.by_volume.borrow().keys().copied().collect()
+    }
+
+    /// Those of the attachments that [have one](Attachment::has_engine).
+    pub fn engines(&self) -> BTreeMap<VolumeId, Engine> {
+        let mut engines = BTreeMap::new();
+        for (volume, attachment) in self.by_volume.borrow().iter() {
+            if attachment.has_engine() {
+                let Attachment { epoch, instance, .. } = *attachment;
+                engines.insert(*volume, Engine { epoch, instance });
+            }
+        }
+        engines
+    }
+
+    /// The volumes with an engine here on which all I/O fails. A device that was detached by hand is
     /// noticed within [`DEVICE_CHECK_INTERVAL`].
-    pub(super) fn failed(&self) -> BTreeSet<VolumeId> {
-        let locals = self.inner();
+    pub fn failed(&self) -> BTreeSet<VolumeId> {
         let mut due = self.device_check.lock().unwrap_or_else(PoisonError::into_inner);
-        let check = due.is_none_or(|due| due <= Instant::now());
-        let gone =
-            |local: &Local| check && local.device.as_ref().is_some_and(|device| !device.is_there());
-        let attached = locals.iter().filter(|(_, local)| local.standby.is_none());
-        let failed = attached.filter(|(_, local)| local.failed.is_some() || gone(local));
-        let failed: BTreeSet<VolumeId> = failed.map(|(volume, _)| *volume).collect();
-        if check && failed.is_empty() {
+        let is_due = due.is_none_or(|due| due <= Instant::now());
+        let mut failed = BTreeSet::new();
+        let all = self.by_volume.borrow();
+        for (volume, attachment) in all.iter().filter(|(_, attachment)| attachment.has_engine()) {
+            let is_gone = is_due && attachment.device().is_some_and(|device| !device.is_there());
+            if is_gone || attachment.failure().is_some() {
+                failed.insert(*volume);
+            }
+        }
+        // A missing device must be in every heartbeat.
+        if is_due && failed.is_empty() {
             *due = Some(Instant::now() + DEVICE_CHECK_INTERVAL);
         }
         failed
     }
 
-    /// The dead mounts that csi-node last reported.
-    pub(super) fn dead_mounts(&self) -> Vec<api::DeadMount> {
-        self.dead.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// See [`Attachment::route`].
+    pub fn route(&self, volume: VolumeId, migration: EngineInstance) -> Route {
+        let all = self.by_volume.borrow();
+        all.get(&volume).map_or(Route::Fail, |attachment| attachment.route(migration))
     }
 
-    /// Replaces the dead mounts, and returns the previous list.
-    pub(super) fn set_dead_mounts(&self, dead: Vec<api::DeadMount>) -> Vec<api::DeadMount> {
-        core::mem::replace(&mut *self.dead.lock().unwrap_or_else(PoisonError::into_inner), dead)
-    }
-
-    /// Begins an operation on `volume`.
-    ///
-    /// # Errors
-    /// ABORTED while another one is in flight.
-    pub(super) fn begin(&self, volume: VolumeId) -> Result<Operation, Status> {
-        self.begin_as(volume, Origin::Request).map_err(|_| in_flight(volume))
-    }
-
-    /// Like [`Self::begin`], but first waits for a background operation on the volume to end.
-    ///
-    /// # Errors
-    /// ABORTED while another one is in flight, or after [`BACKGROUND_WAIT_TIMEOUT`].
-    pub(super) async fn begin_after_background(
-        &self,
-        volume: VolumeId,
-    ) -> Result<Operation, Status> {
-        let deadline = Instant::now() + BACKGROUND_WAIT_TIMEOUT;
-        loop {
-            let mut freed = core::pin::pin!(self.busy.freed.notified());
-            // Register first, so that an operation that ends from now on is not missed.
-            freed.as_mut().enable();
-            match self.begin_as(volume, Origin::Request) {
-                Ok(operation) => return Ok(operation),
-                Err(Origin::Internal) => {
-                    self.want(volume);
-                    if timeout_at(deadline, freed).await.is_err() {
-                        return Err(in_flight(volume));
-                    }
-                }
-                Err(Origin::Request | Origin::Takeover) => return Err(in_flight(volume)),
-            }
+    /// Completes once [`Self::route`] is no longer `route`.
+    pub async fn route_changed(&self, volume: VolumeId, migration: EngineInstance, route: Route) {
+        let mut changes = self.by_volume.subscribe();
+        while self.route(volume, migration) == route {
+            // The sender is a part of `self`, so the channel cannot close.
+            let _ = changes.changed().await;
         }
     }
 
-    /// Asks the running operation on `volume`, if any, to end early. Only work that can resume
-    /// later does.
-    pub(super) fn want(&self, volume: VolumeId) {
-        if let Some(running) = self.busy.volumes().get(&volume) {
-            running.wanted.notify_one();
-        }
+    /// Completes when the target of a migration may have got an engine. Only one task may wait for this.
+    pub async fn switched(&self) {
+        self.switched.notified().await;
     }
-
-    /// Begins an operation, or returns the kind of the one in flight.
-    pub(super) fn begin_as(&self, volume: VolumeId, on: Origin) -> Result<Operation, Origin> {
-        let mut volumes = self.busy.volumes();
-        if let Some(other) = volumes.get(&volume) {
-            return Err(other.on);
-        }
-        let wanted = Arc::new(Notify::new());
-        volumes.insert(volume, Running { on, wanted: Arc::clone(&wanted) });
-        Ok(Operation { volume, busy: Arc::clone(&self.busy), wanted })
-    }
-
-    /// Begins a background operation once the earlier operations have ended.
-    pub(super) async fn begin_queued(&self, volume: VolumeId) -> Operation {
-        loop {
-            let mut freed = core::pin::pin!(self.busy.freed.notified());
-            // Register first, so that an operation that ends from now on is not missed.
-            freed.as_mut().enable();
-            match self.begin_as(volume, Origin::Internal) {
-                Ok(operation) => return operation,
-                Err(_) => freed.await,
-            }
-        }
-    }
-
-    /// The kind of the operation in flight on `volume`, if any.
-    pub(super) fn running(&self, volume: VolumeId) -> Option<Origin> {
-        self.busy.volumes().get(&volume).map(|running| running.on)
-    }
-
-    /// Volumes attached (or being attached) here.
-    pub(super) fn volumes(&self) -> Vec<VolumeId> {
-        self.inner().keys().copied().collect()
-    }
-
-    /// Marks the attachment as failed. Returns false if it already was, or if it is gone.
-    pub(super) fn fail(&self, volume: VolumeId, epoch: Epoch, reason: &str) -> bool {
-        match self.inner().get_mut(&volume) {
-            Some(local) if local.epoch == epoch && local.failed.is_none() => {
-                local.failed = Some(reason.to_owned());
-                if let Some(standby) = &local.standby {
-                    standby.enter(Phase::Ended);
-                }
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// See [`Local::role`].
-    pub(super) fn role(&self, volume: VolumeId) -> Option<Role> {
-        self.inner().get(&volume)?.role()
-    }
-
-    /// Makes a device the source of a migration.
-    pub(super) fn hand_over(&self, volume: VolumeId, standby: Arc<Standby>) {
-        if let Some(local) = self.inner().get_mut(&volume) {
-            local.failed = Some("the volume has migrated to another node".to_owned());
-            local.standby = Some(standby);
-        }
-    }
-
-    /// Makes the target of a migration the attachment of `epoch`. Returns false if it has failed.
-    pub(super) fn switch(&self, volume: VolumeId, epoch: Epoch) -> bool {
-        match self.inner().get_mut(&volume) {
-            Some(local) if local.role() == Some(Role::Target) => {
-                local.epoch = epoch;
-                local.standby = None;
-                self.switched.notify_one();
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// The device of `volume`, even if it has failed.
-    pub(super) fn device(&self, volume: VolumeId) -> Option<Arc<dyn Device>> {
-        self.inner().get(&volume)?.device.clone()
-    }
-
-    /// Stores the device, after which I/O may start. Does nothing if the attachment is gone.
-    pub(super) fn set_device(&self, volume: VolumeId, device: Arc<dyn Device>) {
-        if let Some(local) = self.inner().get_mut(&volume) {
-            local.device = Some(device);
-        }
-    }
-}
-
-/// What started an operation on a volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// An RPC whose caller is waiting.
-    Request,
-    /// A snapshot, revert or offline rebuild. Requests wait for it to end.
-    Internal,
-    /// Resuming a device of the previous daemon (R14), which may be in use.
-    Takeover,
-}
-
-#[derive(Debug)]
-struct Running {
-    on: Origin,
-    /// Notified when a request is waiting for this operation to end.
-    wanted: Arc<Notify>,
-}
-
-#[derive(Debug, Default)]
-struct Busy {
-    volumes: Mutex<BTreeMap<VolumeId, Running>>,
-    freed: Notify,
-}
-
-impl Busy {
-    fn volumes(&self) -> MutexGuard<'_, BTreeMap<VolumeId, Running>> {
-        self.volumes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The lock on one volume's attachment; released on drop.
-#[derive(Debug)]
-pub(super) struct Operation {
-    volume: VolumeId,
-    busy: Arc<Busy>,
-    wanted: Arc<Notify>,
-}
-
-impl Operation {
-    /// Completes once a request is waiting for this operation, even if it began to wait earlier.
-    pub(super) async fn wanted(&self) {
-        self.wanted.notified().await;
-    }
-}
-
-impl Drop for Operation {
-    fn drop(&mut self) {
-        self.busy.volumes().remove(&self.volume);
-        self.busy.freed.notify_waiters();
-    }
-}
-
-pub(super) fn in_flight(volume: VolumeId) -> Status {
-    Status::aborted(
-        ErrorCode::ConcurrentOperation
-            .tag(format!("another operation on volume {volume} is in flight on this node")),
-    )
 }

@@ -1,13 +1,13 @@
 //! The attach sequence (R2): obtain an epoch, seal and reconcile the replicas, activate, create the
 //! device.
 
-use super::attachments::Local;
 use super::describe::describe;
 use super::device::{Device, Frontend};
 use super::keys::check_unlocked;
-use super::part::Attacher;
+use super::operations::run_to_completion;
+use super::part::{Attacher, COMMAND_TIMEOUT};
 use super::reclaim::request_yield;
-use super::standby::Role;
+use super::state::{Attachment, Event, Role, State};
 use super::{end, limits};
 use crate::node::{ISR_CHANGE, Node};
 use crate::status::{CommandError, data_status};
@@ -33,8 +33,6 @@ const FENCE_WAIT: Duration = Duration::from_secs(60);
 const RESUME_WAIT: Duration = Duration::from_secs(30);
 /// How long an attachment without a device, or the target of a migration, waits for the volume. Both are retried.
 const INTERNAL_WAIT: Duration = Duration::from_secs(5);
-/// Timeout of one command, long enough for a change of leader.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long the engine may take to seal and reconcile, including a second attempt.
 const ENGINE_START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -45,14 +43,13 @@ pub(super) async fn attach_now(
     frontend: Option<Frontend>,
     key: Option<DataKey>,
 ) -> Result<api::Attachment, Status> {
-    let operation = attacher.attachments.begin_after_background(volume).await?;
-    // Spawned, so that a cancelled call cannot leave a half-finished attachment.
+    let operation = attacher.operations.begin_after_background(volume).await?;
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move {
+    run_to_completion("the attach", async move {
         let _operation = operation;
         run(&attacher, volume, frontend, key).await
-    });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the attach ended unexpectedly")))
+    })
+    .await
 }
 
 async fn run(
@@ -65,17 +62,14 @@ async fn run(
         return Ok(present);
     }
     check_unlocked(&attacher.node.meta.state(), volume, key.as_ref())?;
-    let frontend = match frontend {
-        Some(frontend) => frontend,
-        None => attacher.kernel_device()?,
-    };
+    let frontend = attacher.frontend(frontend)?;
     end::tear_down(attacher, volume).await;
     let begun = crate::clock::boottime();
     let instance = EngineInstance(runtime::new_uuid());
     let epoch = admit(attacher, volume, instance, &Purpose::NewDevice).await?;
     match serve(attacher, volume, epoch, instance, frontend, key).await {
         Ok(device) => {
-            attacher.attachments.set_device(volume, device);
+            attacher.attachments.apply(volume, Event::AddDevice(device));
         }
         Err(status) => {
             tracing::warn!(node = %attacher.node.config.node, %volume, %epoch, error = status.message(), "attach failed");
@@ -97,15 +91,15 @@ pub(super) async fn healthy(
     volume: VolumeId,
     frontend: Option<Frontend>,
 ) -> Result<Option<api::Attachment>, Status> {
-    let ours = match attacher.attachments.inner().get(&volume) {
-        None => return Ok(None),
-        Some(local) if local.role() == Some(Role::Source) => {
+    let Some(attachment) = attacher.attachments.get(volume) else { return Ok(None) };
+    let ours = match attachment.role() {
+        Some(Role::Source) => {
             return Err(Status::failed_precondition(ErrorCode::VolumeMigrating.tag(format!(
                 "volume {volume} has migrated away from its device on this node: detach it here first"
             ))));
         }
-        Some(local) if local.role() == Some(Role::Target) => true,
-        Some(local) => is_ours(&attacher.node.meta.state(), volume, local.epoch, local.instance),
+        Some(Role::Target) => true,
+        None => attachment.is_granted(&attacher.node.meta.state(), volume),
     };
     match describe(attacher, volume).await {
         Some(present) if ours && !present.failed => {
@@ -191,8 +185,7 @@ pub(super) async fn admit(
     let epoch = begin_epoch(attacher, volume, instance, purpose).await?;
     let resumes = purpose.resumes();
     tracing::info!(node = %attacher.node.config.node, %volume, %epoch, resumes, "attaching");
-    let local = Local { epoch, instance, device: None, failed: None, standby: None };
-    attacher.attachments.inner().insert(volume, local);
+    attacher.attachments.insert(volume, Attachment { epoch, instance, state: State::Engine });
     Ok(epoch)
 }
 

@@ -1,17 +1,15 @@
 //! Tells a volume's owner about damaged blocks, and records the lost ones in Raft
 //! (docs/decisions/0091-checks-and-lost-blocks.md).
 
+use super::part::COMMAND_TIMEOUT;
 use crate::node::Node;
 use client::api::{EventKind, Notice};
 use core::ops::Range;
-use core::time::Duration;
 use data::DataEvent;
 use engine::CompareResult;
 use metadata::{ByteRanges, ClusterVersion, Command, LossReport, Losses, State, Volume};
 use policy::authorization::has_data_of;
 use types::{ErrorCode, LostBlocks, REGION, VolumeId};
-
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The notice for `event`, if it is about a repair. The text has no counts, so that a
 /// steadily failing disk is deduplicated to one notice in ten minutes. The counts are in the node's events
@@ -67,7 +65,7 @@ pub(crate) async fn record_loss(
         let unlisted = report.unlisted.with(&ByteRanges::of(&others));
         report.unlisted = unlisted.coarsened(Losses::MAX_LISTED);
         report_loss(node, volume, LossReport { lost: listed, ..report }).await;
-    } else if state.version >= ClusterVersion::INTEGRITY {
+    } else {
         let command = Command::RecordLoss {
             volume,
             checked_from: checked.start,
@@ -158,8 +156,7 @@ pub(super) async fn record_comparison(node: &Node, volume: VolumeId, blocks: u64
              Have the application check its data",
         ));
     }
-    if replicas_differ == record.losses.replicas_differ || state.version < ClusterVersion::INTEGRITY
-    {
+    if replicas_differ == record.losses.replicas_differ {
         return;
     }
     let command = Command::RecordComparison { volume, replicas_differ };

@@ -2,7 +2,7 @@
 
 use super::part::Attacher;
 use super::pause;
-use super::standby::Role;
+use super::state::Role;
 use crate::convert;
 use client::api;
 use types::VolumeId;
@@ -16,12 +16,11 @@ pub(crate) async fn describe(attacher: &Attacher, volume: VolumeId) -> Option<ap
         Some(status) => status.size,
         None => attacher.data.device_size(volume).await.unwrap_or(0),
     };
-    let locals = attacher.attachments.inner();
-    let local = locals.get(&volume)?;
-    let device = local.device.as_ref()?;
+    let local = attacher.attachments.get(volume)?;
+    let device = local.device()?;
     let is_there = device.is_there();
     let role = local.role().or(earlier_role);
-    let engine_works = local.failed.is_none()
+    let engine_works = local.failure().is_none()
         && status.as_ref().is_some_and(|status| status.failed.is_none() && status.active);
     let failed = !is_there || (role.is_none() && !engine_works);
     // If the device was detached by hand, its name may belong to another volume by now.
@@ -40,7 +39,7 @@ pub(crate) async fn describe(attacher: &Attacher, volume: VolumeId) -> Option<ap
         device: path.map(|path| path.display().to_string()).unwrap_or_default(),
         nbd_socket: device.nbd_socket().display().to_string(),
         frontend: device.frontend().as_str().to_owned(),
-        reason: local.failed.clone().unwrap_or_else(|| device.reason().to_owned()),
+        reason: local.failure().unwrap_or(device.reason()).to_owned(),
         failed,
         encrypted: device.key().is_some(),
         migration_target: role == Some(Role::Target),

@@ -1,16 +1,15 @@
 //! Detaches healthy and failed attachments.
 
-use super::attachments::Local;
-use super::part::Attacher;
+use super::operations::run_to_completion;
+use super::part::{Attacher, COMMAND_TIMEOUT};
 use super::pause;
-use super::standby::Phase;
+use super::state::{self, Event, State};
 use super::users::{Users, wait_for_users};
 use crate::node::Node;
 use crate::status::CommandError;
 use client::api;
 use core::time::Duration;
 use metadata::{Attachment, Command, Migration, Refused};
-use policy::attachment::is_ours;
 use runtime::timeout;
 use std::sync::Arc;
 use tonic::Status;
@@ -18,8 +17,6 @@ use types::{EngineInstance, Epoch, ErrorCode, NodeId, VolumeId};
 
 /// How long an engine may take to flush, close the era and stop.
 const ENGINE_STOP_TIMEOUT: Duration = Duration::from_secs(75);
-/// Timeout of one command.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An engine that has stopped, and whose attachment is yet to be ended in the record.
 pub(super) struct Stopped {
@@ -36,36 +33,39 @@ pub(crate) async fn detach(
     volume: VolumeId,
     users: Users,
 ) -> Result<(), Status> {
-    let operation = attacher.attachments.begin_after_background(volume).await?;
+    let operation = attacher.operations.begin_after_background(volume).await?;
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move {
+    run_to_completion("the detach", async move {
         let _operation = operation;
         attacher.lost_devices.remove(volume);
-        let device = match attacher.attachments.inner().get(&volume) {
-            Some(Local { device: Some(device), failed: None, standby: None, epoch, .. }) => {
-                Some((device.clone(), *epoch))
-            }
-            _ => None,
-        };
-        if let Some((device, epoch)) = device {
-            tokio::select! {
-                biased;
-                // Closing or flushing the device would wait, too.
-                () = pause::begins(&attacher, volume), if users == Users::EvictAll => {
-                    pause::abort(&attacher, volume, epoch, "it was force-detached");
-                }
-                left = wait_for_users(&*device, volume, users) => if let Some(left) = left? {
-                    // From here on, no write through this device reaches the volume (guarantee 3).
-                    attacher.attachments.fail(volume, epoch, "detached although it was in use");
-                    attacher.node.events.report(left_behind(volume, &left));
-                },
-            }
-        }
+        evict(&attacher, volume, users).await?;
         let stopped = tear_down(&attacher, volume).await;
         release(&attacher.node, volume, stopped).await?;
         leave_migration(&attacher.node, volume).await
-    });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the detach ended unexpectedly")))
+    })
+    .await
+}
+
+/// Waits for the users of a healthy device, and fails the attachment if some remain that may be evicted.
+async fn evict(attacher: &Arc<Attacher>, volume: VolumeId, users: Users) -> Result<(), Status> {
+    let Some(state::Attachment { epoch, state: State::Serving(device), .. }) =
+        attacher.attachments.get(volume)
+    else {
+        return Ok(());
+    };
+    tokio::select! {
+        biased;
+        // Closing or flushing the device would wait, too.
+        () = pause::begins(attacher, volume), if users == Users::EvictAll => {
+            pause::abort(attacher, volume, epoch, "it was force-detached");
+        }
+        left = wait_for_users(&*device, volume, users) => if let Some(left) = left? {
+            // From here on, no write through this device reaches the volume (guarantee 3).
+            attacher.attachments.fail(volume, epoch, "detached although it was in use");
+            attacher.node.events.report(left_behind(volume, &left));
+        },
+    }
+    Ok(())
 }
 
 /// The notice about users that still had the device open.
@@ -84,23 +84,22 @@ fn left_behind(volume: VolumeId, users: &str) -> api::Notice {
 
 /// Removes an attachment's local state, whatever condition it is in. Returns `None` if it has no engine.
 pub(super) async fn tear_down(attacher: &Attacher, volume: VolumeId) -> Option<Stopped> {
-    let standby = attacher.attachments.inner().get(&volume)?.standby.clone();
-    if let Some(standby) = standby {
-        standby.enter(Phase::Ended);
-        let device = attacher.attachments.inner().get_mut(&volume)?.device.take();
+    let before = attacher.attachments.apply(volume, Event::RemoveDevice)?;
+    let device = before.device().cloned();
+    let has_engine = before.has_engine();
+    let failed =
+        before.failure().is_some() || !before.is_granted(&attacher.node.meta.state(), volume);
+    let state::Attachment { epoch, instance, .. } = before;
+    // Nothing else may keep the device open once it is removed.
+    drop(before);
+    if !has_engine {
         if let Some(device) = device {
             device.remove(true).await;
         }
         attacher.data.end_diversion(volume);
-        attacher.attachments.inner().remove(&volume);
+        attacher.attachments.remove(volume);
         return None;
     }
-    let (epoch, instance, device, failed) = {
-        let mut locals = attacher.attachments.inner();
-        let local = locals.get_mut(&volume)?;
-        let ours = is_ours(&attacher.node.meta.state(), volume, local.epoch, local.instance);
-        (local.epoch, local.instance, local.device.take(), local.failed.is_some() || !ours)
-    };
     tracing::info!(node = %attacher.node.config.node, %volume, %epoch, failed, "detaching");
     if failed {
         attacher.data.fail_engine(volume);
@@ -118,7 +117,7 @@ pub(super) async fn tear_down(attacher: &Attacher, volume: VolumeId) -> Option<S
         }
     }
     let clean = stop(attacher, volume).await && !failed;
-    attacher.attachments.inner().remove(&volume);
+    attacher.attachments.remove(volume);
     Some(Stopped { epoch, instance, clean })
 }
 

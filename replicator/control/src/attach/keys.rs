@@ -1,18 +1,14 @@
 //! Derives a volume's data key from a passphrase. Neither leaves this node: Raft stores only the
 //! wrapped key.
 
-use super::part::Attacher;
+use super::part::{Attacher, COMMAND_TIMEOUT};
 use crate::pools::catalog;
 use crate::status::refused_status;
 use client::api::Passphrases;
-use core::time::Duration;
 use encryption::{DataKey, KeyError, Passphrase};
 use metadata::{Command, Refused, State, WrappedKey};
 use tonic::Status;
 use types::{ErrorCode, VolumeId};
-
-/// Timeout of one command, long enough for a change of leader.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the data key of `volume`, generating one if it has none. On return, Raft stores the key
 /// wrapped with the current passphrase.

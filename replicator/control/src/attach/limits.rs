@@ -3,15 +3,14 @@
 
 use super::part::Attacher;
 use metadata::{Limits, Volume};
-use std::sync::Arc;
+use std::sync::PoisonError;
 use tonic::Status;
 use types::VolumeId;
 
-/// Sends the effective limits and the length of leases to the engine. The lock orders concurrent calls, so
-/// that the latest win.
+/// Sends the effective limits and the length of leases to the engine.
 pub(super) fn apply(attacher: &Attacher, record: &Volume) {
-    let locals = attacher.attachments.inner();
-    let device = locals.get(&record.volume).and_then(|local| local.device.as_ref());
+    let _sending = attacher.sending_limits.lock().unwrap_or_else(PoisonError::into_inner);
+    let device = attacher.attachments.device(record.volume);
     let lifted = device.is_some_and(|device| device.limits_lifted());
     let limits = if lifted {
         Limits { iops: None, bandwidth: None, ..record.limits }
@@ -29,23 +28,17 @@ pub(crate) async fn lift_limits(
     volume: VolumeId,
     lifted: bool,
 ) -> Result<(), Status> {
-    let _operation = attacher.attachments.begin_after_background(volume).await?;
-    let (device, works) = {
-        let locals = attacher.attachments.inner();
-        let works = locals.get(&volume).is_some_and(|local| local.failed.is_none());
-        let device = locals.get(&volume).and_then(|local| local.device.as_ref());
-        let device = device.ok_or_else(|| {
-            Status::not_found(format!("volume {volume} is not attached to this node"))
-        })?;
-        if device.limits_lifted() == lifted {
-            return Ok(());
-        }
-        device.set_limits_lifted(lifted);
-        (Arc::clone(device), works)
-    };
+    let _operation = attacher.operations.begin_after_background(volume).await?;
+    let device = attacher.attachments.device(volume).ok_or_else(|| {
+        Status::not_found(format!("volume {volume} is not attached to this node"))
+    })?;
+    if device.limits_lifted() == lifted {
+        return Ok(());
+    }
+    device.set_limits_lifted(lifted);
     // Save the note first, so that the next daemon cannot run pods without their limits. Never save
     // one for a failed device, which the next daemon would then resume (R4).
-    if works {
+    if attacher.attachments.writable_device(volume).is_some() {
         device.save_note().await;
     }
     if let Some(record) = attacher.node.meta.state().volumes.get(&volume) {

@@ -38,7 +38,7 @@ impl LostDevices {
     }
 
     /// The reasons, by volume id.
-    pub(super) fn reasons<T: FromIterator<(String, String)>>(&self) -> T {
+    pub(super) fn reasons(&self) -> Vec<(String, String)> {
         self.lock().iter().map(|(volume, lost)| (volume.to_string(), lost.reason.clone())).collect()
     }
 }

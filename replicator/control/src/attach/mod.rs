@@ -9,10 +9,11 @@
 //! outcome of a snapshot, revert or import. It fences a volume that it needs from a node that is down.
 //! It has the pools' catalogs updated, and tells `pools` when a data thread has closed a pool.
 //!
+//! - `state` has the states of an attachment, `attachments` owns them, and `operations` has the volumes' locks.
 //! - `wait`, `begin` and `end` are the attach and the detach. `watch` follows the record in between.
 //! - `data_events` receives what the engines report, and `isr` proposes their ISR changes.
 //! - `internal/` runs engines without a device: snapshots, reverts, imports, rebuilds and scrubs.
-//! - `migration/` serves devices without an engine, whose state is in `standby`, and moves the engine (R36).
+//! - `migration/` serves devices without an engine, and moves the engine (R36).
 //! - `restart/` carries kernel devices across a restart of the daemon (R14).
 //! - `device` has the traits through which this part uses the host.
 
@@ -35,12 +36,13 @@ mod limits;
 mod locate;
 mod lost_devices;
 mod migration;
+mod operations;
 mod part;
 mod pause;
 mod reclaim;
 mod resize;
 mod restart;
-mod standby;
+mod state;
 mod users;
 mod wait;
 mod watch;
@@ -78,7 +80,7 @@ pub(crate) fn start(attacher: &Arc<Attacher>, tasks: &mut JoinSet<()>) -> Resumi
     // This comes first, or `release_dead` would end the attachments of the inherited devices.
     let resuming = restart::resume::resume_all(attacher, tasks);
     tasks.spawn(watch::follow(Arc::clone(attacher)));
-    tasks.spawn(restart::preserve::guard(Arc::clone(attacher)));
+    tasks.spawn(restart::preserve::keep_preserved(Arc::clone(attacher)));
     tasks.spawn(internal::patrol::patrol(Arc::clone(attacher)));
     tasks.spawn(internal::surplus_scrub::follow(Arc::clone(attacher)));
     tasks.spawn(abandoned::release_dead(Arc::clone(attacher)));

@@ -1,21 +1,26 @@
 //! The state and the handles of this part.
 
-use super::attachments::{Attachments, Origin};
+use super::attachments::Attachments;
 use super::comparisons::Comparisons;
 use super::device::{Devices, Frontend};
 use super::filesystems::Filesystems;
 use super::lost_devices::LostDevices;
+use super::operations::{Operations, Origin};
 use crate::node::Node;
 use crate::pools::Pools;
 use crate::reports::{Paths, VolumeSpaces};
 use client::api::{DeadMount, SyncRequest, SyncResult};
+use core::time::Duration;
 use data::DataHandle;
 use frontend::select::{NoFrontend, Selection};
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 use types::VolumeId;
+
+/// The timeout of one Raft command, long enough for a change of leader.
+pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Owns the engines and devices of this node.
 pub(crate) struct Attacher {
@@ -27,6 +32,10 @@ pub(crate) struct Attacher {
     pub(super) paths: Arc<Paths>,
     pub(super) lost_devices: LostDevices,
     pub(super) attachments: Attachments,
+    pub(super) operations: Operations,
+    /// Held while limits are read and sent to an engine, so that the latest win.
+    pub(super) sending_limits: Mutex<()>,
+    dead_mounts: Mutex<Vec<DeadMount>>,
     pub(super) comparisons: Comparisons,
     pub(super) filesystems: Arc<Filesystems>,
 }
@@ -49,6 +58,9 @@ impl Attacher {
             paths,
             lost_devices: LostDevices::default(),
             attachments: Attachments::default(),
+            operations: Operations::default(),
+            sending_limits: Mutex::default(),
+            dead_mounts: Mutex::default(),
             comparisons: Comparisons::default(),
             filesystems: Arc::default(),
         })
@@ -67,27 +79,28 @@ impl Attacher {
     /// Whether an inherited device of `volume` is waiting to be resumed. Until then the volume must
     /// not be treated as detached.
     pub(crate) fn takes_over(&self, volume: VolumeId) -> bool {
-        self.attachments.running(volume) == Some(Origin::Takeover)
+        self.operations.running(volume) == Some(Origin::Takeover)
     }
 
     /// Asks the running operation on `volume` to end early, if it can continue later.
     pub(crate) fn want(&self, volume: VolumeId) {
-        self.attachments.want(volume);
+        self.operations.want(volume);
     }
 
     /// The pods' mounts of earlier attachments, as csi-node last reported them.
     pub(crate) fn dead_mounts(&self) -> Vec<DeadMount> {
-        self.attachments.dead_mounts()
+        self.dead_mounts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// By volume id, why the device of the previous daemon was removed.
-    pub(crate) fn lost_devices<T: FromIterator<(String, String)>>(&self) -> T {
+    pub(crate) fn lost_devices(&self) -> Vec<(String, String)> {
         self.lost_devices.reasons()
     }
 
     /// Replaces the dead mounts, and returns the previous list.
     pub(crate) fn set_dead_mounts(&self, dead: Vec<DeadMount>) -> Vec<DeadMount> {
-        self.attachments.set_dead_mounts(dead)
+        let mut current = self.dead_mounts.lock().unwrap_or_else(PoisonError::into_inner);
+        core::mem::replace(&mut current, dead)
     }
 
     /// Makes the caller, csi-node, the one that receives requests to sync filesystems.
@@ -113,11 +126,14 @@ impl Attacher {
         self.devices.default_frontend()
     }
 
-    /// The front-end for a caller that names none.
+    /// The `requested` front-end, or else this node's default.
     ///
     /// # Errors
     /// FAILED_PRECONDITION, naming the kernel features that are missing.
-    pub(super) fn kernel_device(&self) -> Result<Frontend, Status> {
+    pub(super) fn frontend(&self, requested: Option<Frontend>) -> Result<Frontend, Status> {
+        if let Some(frontend) = requested {
+            return Ok(frontend);
+        }
         match self.default_frontend() {
             Ok(selection) => Ok(Frontend::Kernel(selection.kind)),
             Err(error) => Err(Status::failed_precondition(error.to_string())),

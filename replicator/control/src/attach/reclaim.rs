@@ -16,7 +16,7 @@ const RECLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 /// until the attachment has ended.
 pub(super) async fn request_yield(attacher: &Attacher, volume: VolumeId, attached_node: NodeId) {
     if attached_node == attacher.node.config.node {
-        return attacher.attachments.want(volume);
+        return attacher.operations.want(volume);
     }
     let asked = match attacher.node.peer(attached_node, YIELD_TIMEOUT) {
         Ok(peer) => peer.yield_volume(&volume.to_string()).await.map_err(|e| e.to_string()),

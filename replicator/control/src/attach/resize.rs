@@ -1,6 +1,5 @@
 //! Resizes the device of an attachment after its volume was expanded (R25).
 
-use super::attachments::Local;
 use super::part::Attacher;
 use crate::node::Node;
 use crate::status::data_status;
@@ -13,21 +12,18 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Resizes the device of `volume` to the committed size, and returns that size in bytes.
 pub(crate) async fn resize(attacher: &Attacher, volume: VolumeId) -> Result<u64, Status> {
-    let _operation = attacher.attachments.begin(volume)?;
+    let _operation = attacher.operations.begin(volume)?;
     let size = committed_size(&attacher.node, volume).await?;
-    let device = match attacher.attachments.inner().get(&volume) {
-        Some(Local { device: Some(device), failed: None, .. }) => device.clone(),
-        Some(local) if local.role().is_some() => {
-            return Err(Status::failed_precondition(ErrorCode::VolumeMigrating.tag(format!(
+    let Some(attachment) = attacher.attachments.get(volume) else {
+        return Err(Status::not_found(format!("volume {volume} is not attached here")));
+    };
+    let Some(device) = attachment.writable_device() else {
+        return Err(Status::failed_precondition(match attachment.role() {
+            Some(_) => ErrorCode::VolumeMigrating.tag(format!(
                 "volume {volume} has migrated away from this node: resize it on the attached node"
-            ))));
-        }
-        Some(_) => {
-            return Err(Status::failed_precondition(format!(
-                "the attachment of volume {volume} failed"
-            )));
-        }
-        None => return Err(Status::not_found(format!("volume {volume} is not attached here"))),
+            )),
+            None => format!("the attachment of volume {volume} failed"),
+        }));
     };
     attacher
         .data

@@ -2,9 +2,9 @@
 //! about to release the volume, but not if the volume is simply in use. Only that node can tell
 //! which. The volume's local lock is not held while waiting.
 
-use super::attachments::Origin;
 use super::begin::attach_now;
 use super::device::Frontend;
+use super::operations::Origin;
 use super::part::Attacher;
 use crate::node::Node;
 use client::api;
@@ -134,7 +134,7 @@ pub(crate) async fn yield_response(
         users,
     };
     let device = attacher.attachments.device(volume);
-    let running = attacher.attachments.running(volume);
+    let running = attacher.operations.running(volume);
     if running == Some(Origin::Request) {
         return answer(DETACHING_WAIT, "it is being attached or detached".to_owned());
     }

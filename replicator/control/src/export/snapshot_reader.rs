@@ -5,7 +5,7 @@ use crate::attach::record_loss;
 use crate::export::reader_session::ReaderSession;
 use crate::node::Node;
 use core::time::Duration;
-use metadata::{ClusterVersion, Replica, Snapshot, SnapshotState};
+use metadata::{Replica, Snapshot, SnapshotState};
 use policy::snapshot::readable_replicas;
 use runtime::{Instant, sleep, timeout};
 use std::collections::BTreeMap;
@@ -179,8 +179,7 @@ impl<'n> SnapshotReader<'n> {
     /// Moves a replica with trusted checksums to the front. A snapshot that was taken soon after a crash has
     /// unverified blocks, and a backup would keep their bit rot.
     async fn prefer_verified(&mut self, volume: VolumeId, replicas: &mut [Replica]) {
-        // Release 0.3.0 does not know the request.
-        if replicas.len() < 2 || self.node.meta.state().version < ClusterVersion::INTEGRITY {
+        if replicas.len() < 2 {
             return;
         }
         for _ in 0..replicas.len() {

@@ -56,8 +56,7 @@ impl Meter {
         let usage = open.into_iter().map(|(_, thread)| async move {
             // Asked together, so that the free space and the allocations are of one moment.
             let (stats, replicas) = tokio::try_join!(thread.pool(), thread.replicas()).ok()?;
-            let pool = Pool::of(&stats, &replicas).for_version(node.meta.state().version);
-            Some((stats.pool, pool))
+            Some((stats.pool, Pool::of(&stats, &replicas)))
         });
         Some(join_all(usage).await.into_iter().flatten().collect())
     }

@@ -54,7 +54,7 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
 pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
     let unreadable = |error| data_status("listing the pool", &error);
     let bytes = disk.data.catalog().await.map_err(unreadable)?;
-    Versions::SUPPORTED
+    Versions::OF_CATALOGS
         .check_encoded(&bytes)
         .map_err(|error| Status::unavailable(error.to_string()))?;
     let present = disk.data.replicas().await.map_err(unreadable)?;
@@ -78,7 +78,7 @@ pub(crate) async fn read_all(pools: &Pools) -> Vec<(PoolInfo, Catalog, Vec<Repli
 /// reinstalled or restored from an image has only its pools to tell it.
 pub(crate) async fn check_versions(pools: &Pools) -> Result<(), UnsupportedVersion> {
     for disk in pools.disks.all() {
-        Versions::SUPPORTED.check_encoded(&disk.data.catalog().await.unwrap_or_default())?;
+        Versions::OF_CATALOGS.check_encoded(&disk.data.catalog().await.unwrap_or_default())?;
     }
     Ok(())
 }

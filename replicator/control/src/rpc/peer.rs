@@ -432,7 +432,7 @@ fn engine_node(state: &State, snapshot: SnapshotId) -> Option<NodeId> {
     state.volumes.get(&volume)?.attachment.attached_node()
 }
 
-/// The node that makes a call, and its control address. Release 0.3.0 does not send them.
+/// The node that makes a call, and its control address.
 fn sender<T>(request: &Request<T>) -> Option<(NodeId, SocketAddr)> {
     let (node, address) = request.metadata().get(SENDER)?.to_str().ok()?.split_once('@')?;
     Some((NodeId(node.parse().ok()?), address.parse().ok()?))

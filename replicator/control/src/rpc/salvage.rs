@@ -13,7 +13,6 @@ use client::api::{
 };
 use client::mandate;
 use metadata::Command;
-use policy::authorization::nodes_are_administrators;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use types::{ErrorCode, IsrVersion, VolumeId};
@@ -34,9 +33,8 @@ impl SalvageService {
     /// not accept that as one for `statement`.
     fn proposer<T>(&self, request: &Request<T>, statement: &str) -> Result<Proposer, Status> {
         let node = &self.node;
-        let is_needed = node.credentials.is_some() && !nodes_are_administrators(&node.meta.state());
         let signed = request.metadata().get(mandate::KEY).and_then(|value| value.to_str().ok());
-        if is_needed && !node.is_mandated(statement, signed.unwrap_or_default()) {
+        if node.credentials.is_some() && !node.is_mandated(statement, signed.unwrap_or_default()) {
             let release = metadata::RELEASE;
             return Err(denied(format!(
                 "the request has no valid mandate; repeat it with `holdfast` {release}"

@@ -6,7 +6,7 @@ use crate::status::CommandError;
 use client::api::Passphrases;
 use core::time::Duration;
 use encryption::DataKey;
-use metadata::{ClusterVersion, Command, Refused, Session, Share};
+use metadata::{Command, Refused, Session, Share};
 use std::sync::Arc;
 use tonic::Status;
 use types::{ErrorCode, VolumeId};
@@ -33,12 +33,6 @@ pub(crate) async fn join(
             None
         }
     };
-    // A leader of release 0.3.0 could not even decode the command.
-    let needed = ClusterVersion::INTEGRITY;
-    let current = node.meta.state().version;
-    if current < needed {
-        return Err(CommandError::Refused(Refused::NotFinalized { needed, current }).into());
-    }
     loop {
         let session = record(shares, volume).last_session.next();
         let join = Command::JoinShare { volume, node: node.config.node, session };

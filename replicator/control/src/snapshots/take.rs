@@ -12,7 +12,7 @@ use crate::shares;
 use crate::status::CommandError;
 use core::time::Duration;
 use futures::future::join_all;
-use metadata::{Attachment, ClusterVersion, Command, Done, Refused, State, Volume};
+use metadata::{Attachment, Command, Done, Refused, State, Volume};
 use policy::snapshot::snapshot_node;
 use tonic::{Code, Status};
 use types::plant::{Bug, planted};
@@ -137,7 +137,7 @@ async fn attempt(
 }
 
 /// The node whose internal attachment is rebuilding a replica, if any. Its engine takes the snapshot, because
-/// a new one would have to start the rebuild over. A node of release 0.3.0 would refuse that.
+/// a new one would have to start the rebuild over.
 fn rebuilding_node(state: &State, volume: VolumeId) -> Option<NodeId> {
     let record = state.volumes.get(&volume).filter(|record| record.internal)?;
     let Attachment::Attached { node, .. } = record.attachment else { return None };
@@ -145,7 +145,7 @@ fn rebuilding_node(state: &State, volume: VolumeId) -> Option<NodeId> {
         record.replicas.values().filter(|replica| !record.isr.contains(&replica.replica));
     let is_rebuilding =
         !state.is_down(node) && targets.any(|replica| !state.is_unavailable(replica));
-    (is_rebuilding && state.version >= ClusterVersion::INTEGRITY).then_some(node)
+    is_rebuilding.then_some(node)
 }
 
 /// Sends one request, without retries, to the node that can take the snapshot.

@@ -190,12 +190,6 @@ impl Member {
         self.info.is_some()
     }
 
-    /// Whether it understands [`wire::Request::Check`] and [`wire::Request::Differences`]. During an
-    /// upgrade from 0.3.0, it may not.
-    pub fn supports_checks(&self) -> bool {
-        self.info.is_some_and(|info| info.checks)
-    }
-
     pub fn is_local(&self) -> bool {
         self.spec.address.is_none()
     }

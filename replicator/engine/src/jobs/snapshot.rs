@@ -92,7 +92,7 @@ impl Taking {
         if !is_due {
             return;
         }
-        let members = core.which(|m| m.is_required_and_healthy() && m.supports_checks());
+        let members = core.which(|m| m.is_required_and_healthy() && m.has_sealed());
         if members.is_empty() {
             return;
         }

@@ -120,26 +120,6 @@ fn returning_replica_keeps_and_restores_the_only_intact_copy() {
 }
 
 #[test]
-fn replica_of_an_old_release_gets_no_new_request_and_its_resync_says_why_it_fails() {
-    let (mut world, slot) = degraded();
-    world.write(slot, 5, 1, false);
-    world.run(ms(50));
-    world.replicas[0].rot(5);
-    world.replicas[1].is_old = true;
-    world.revive(1);
-    world.run(ms(3000));
-    let error = &world.slots[slot].engine.status().members[1].last_error;
-    assert_eq!(
-        (world.isr(), error.as_str()),
-        (vec![0], "on the source: checksum mismatch at 20480")
-    );
-
-    world.write(slot, 5, 1, false);
-    world.run(ms(10_000));
-    assert_eq!((world.isr(), world.compare(slot)), (vec![0, 1], None));
-}
-
-#[test]
 fn accepting_a_loss_overwrites_only_a_block_that_is_still_lost() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 5, 3, false);

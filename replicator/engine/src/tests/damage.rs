@@ -125,7 +125,6 @@ impl Replica {
         blocks: Range<u64>,
         trust: bool,
     ) -> Reply {
-        assert!(!self.is_old, "release 0.3.0 would close the connection");
         if [snapshot, base].into_iter().flatten().any(|id| self.held(id).is_none()) {
             return Reply::Failed(WireError::NoSnapshot);
         }

@@ -52,16 +52,6 @@ fn rebuild_reads_each_extent_once_and_hashes_nothing() {
     assert_eq!(world.replicas[1].data_writes * BLOCK, FILLED + SNAPSHOTS * EXTENT);
 }
 
-#[test]
-fn replicas_of_release_0_3_0_are_compared_by_hashes() {
-    for old in [0, 1] {
-        let mut world = with_old_snapshots();
-        world.replicas[old].is_old = true;
-        rebuild(&mut world);
-        assert!(world.replicas[1].bytes_hashed >= FILLED);
-    }
-}
-
 /// The target has dropped a snapshot that the source is about to drop too. Its copy is the base of the
 /// head, so it must be exact although no write-intent record covers what was written after it.
 #[test]

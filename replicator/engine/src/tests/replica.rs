@@ -107,8 +107,6 @@ pub(super) struct Replica {
     pub(super) rotten_in_snapshots: BTreeSet<(SnapshotId, u64)>,
     /// The regions whose checksums were forgotten.
     pub(super) unverified: BTreeSet<u32>,
-    /// Whether it runs release 0.3.0.
-    pub(super) is_old: bool,
     /// Bytes that hash requests have covered.
     pub(super) bytes_hashed: u64,
     /// The number of pages that named themselves as the next one.
@@ -164,7 +162,6 @@ impl Replica {
             snapshots_full: false,
             rotten_in_snapshots: BTreeSet::new(),
             unverified: BTreeSet::new(),
-            is_old: false,
             bytes_hashed: 0,
             pages_repeated: 0,
             snapshot_bytes_read: 0,
@@ -245,8 +242,7 @@ impl Replica {
                 write_back: self.mark.write_back,
                 same_boot: self.in_use.is_none_or(|boot| boot == self.boot),
                 clean: self.in_use.is_none(),
-                checks: !self.is_old,
-                opening_mark: !self.is_old,
+                opening_mark: true,
                 unverified: !self.unverified.is_empty(),
                 size: self.size,
                 boot: BootId::from_bytes(self.boot.to_be_bytes()),
@@ -452,11 +448,7 @@ impl Replica {
                 Reply::Done
             }
             Request::OpeningMark => Reply::Mark(self.opening_mark),
-            Request::PrepareSnapshot => {
-                assert!(!self.is_old, "0.3.0 would close the connection");
-                Reply::Done
-            }
-            Request::Ping { .. } | Request::Seal => Reply::Done,
+            Request::PrepareSnapshot | Request::Ping { .. } | Request::Seal => Reply::Done,
         }
     }
 
@@ -482,7 +474,6 @@ impl Replica {
         base: Option<SnapshotId>,
         first: u32,
     ) -> Reply {
-        assert!(!self.is_old, "0.3.0 does not know this request");
         let mut blocks: BTreeSet<u64> = self.blocks.keys().copied().collect();
         for id in snapshot.into_iter().chain(base) {
             let Some(held) = self.held(id) else { return Reply::Failed(WireError::NoSnapshot) };

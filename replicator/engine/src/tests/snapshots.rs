@@ -119,21 +119,6 @@ fn after_a_slow_close_the_snapshot_waits_until_the_members_have_caught_up() {
 }
 
 #[test]
-fn members_of_the_previous_release_are_not_asked_to_catch_up() {
-    let mut world = World::new(1, 2, &[0, 1]);
-    world.replicas[1].is_old = true;
-    world.replicas[1].extra =
-        |request| if matches!(request, Request::CloseEra { .. }) { ms(1000) } else { ms(0) };
-    let slot = world.attach(0, &[]);
-    world.run(ms(5000));
-    world.write(slot, 0, 1, false);
-    world.run(ms(20));
-    world.snapshot(slot);
-    world.run(ms(2000));
-    assert!(matches!(world.slots[slot].snapshots[..], [Ok(_)]));
-}
-
-#[test]
 fn a_member_that_does_not_answer_is_dropped_first() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
@@ -320,31 +305,28 @@ fn snapshot_from_before_an_expansion_keeps_its_size_on_the_target() {
 /// The regions beyond the snapshot's end are left to the pass that transfers the head.
 #[test]
 fn regions_added_after_a_snapshot_are_resynced_with_the_head() {
-    for is_old in [false, true] {
-        let mut world = World::new(7, 2, &[0]);
-        world.size = REGION / 2;
-        world.replicas[1].is_old = is_old;
-        world.kill(1, false);
-        let slot = world.attach(0, &[1]);
-        world.run(ms(500));
-        world.write(slot, 3, 1, false);
-        world.run(ms(20));
-        world.snapshot(slot);
-        world.run(ms(100));
-        world.step(slot, Input::Resize(SIZE));
-        for block in [3, 200, 300, 559] {
-            world.write(slot, block, 1, false);
-        }
-        world.run(ms(100));
-
-        world.revive(1);
-        let members = (0..2).map(|index| world.member(index, 0, &[])).collect();
-        world.step(slot, Input::Members(members));
-        world.run(ms(5000));
-        assert_eq!((world.isr(), world.committed.len()), (vec![0, 1], 1));
-        world.check_committed(1);
-        world.assert_identical();
+    let mut world = World::new(7, 2, &[0]);
+    world.size = REGION / 2;
+    world.kill(1, false);
+    let slot = world.attach(0, &[1]);
+    world.run(ms(500));
+    world.write(slot, 3, 1, false);
+    world.run(ms(20));
+    world.snapshot(slot);
+    world.run(ms(100));
+    world.step(slot, Input::Resize(SIZE));
+    for block in [3, 200, 300, 559] {
+        world.write(slot, block, 1, false);
     }
+    world.run(ms(100));
+
+    world.revive(1);
+    let members = (0..2).map(|index| world.member(index, 0, &[])).collect();
+    world.step(slot, Input::Members(members));
+    world.run(ms(5000));
+    assert_eq!((world.isr(), world.committed.len()), (vec![0, 1], 1));
+    world.check_committed(1);
+    world.assert_identical();
 }
 
 /// The caller gets an error, and the volume keeps running.

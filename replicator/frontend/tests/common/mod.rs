@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use types::{BlockOp, BlockResult, BufMut, IoError, IoId, MAX_IO, in_blocks, in_sectors};
 
 /// Counts the requests that reached the device.
@@ -411,14 +411,7 @@ impl Drop for Filesystem {
     }
 }
 
-/// Polls until `done` returns true. The deadline only ends a hang.
-pub fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while !done() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-}
+pub use kit::wait::until;
 
 /// Runs a tool to completion. Prints a note and returns `None` if it is not installed.
 pub fn tool(program: &str, args: &[&str]) -> Option<Output> {

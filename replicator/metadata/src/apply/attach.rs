@@ -8,7 +8,6 @@ use crate::migration::Migration;
 use crate::node::NodeStatus;
 use crate::outcome::{Done, NotGrown, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, Replica, ReplicaState, State, Volume};
-use crate::version::ClusterVersion;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, InSync, IsrVersion, NodeId, ReplicaId, VolumeId};
@@ -229,14 +228,10 @@ impl Change {
         if !state.is_down(attached) {
             return Err(Refused::NotDown { node: attached });
         }
-        let version = state.version;
         let found = self.volume(state, volume)?;
         found.epoch = found.epoch.next();
+        // `internal` stays, because the seal must know that the volume had no user.
         found.attachment = Attachment::Fenced { from: attached, sealed: None };
-        // The seal must know that the volume had no user.
-        if version < ClusterVersion::INTEGRITY {
-            found.internal = false;
-        }
         let outcome = granted(found);
         let about = Some((volume, found.epoch));
         let message = format!("node {attached} is down and was fenced at epoch {}", found.epoch);
@@ -368,7 +363,7 @@ impl Change {
         }
         if found.isr.contains(&add) {
             let has_rebooted = found.replicas.get(&add).is_some_and(|r| r.boot != joining.boot);
-            if !has_rebooted || state.version < ClusterVersion::INTEGRITY {
+            if !has_rebooted {
                 return Err(not_eligible(found, add, "it is already in the ISR"));
             }
             let unchanged = isr_of(found);

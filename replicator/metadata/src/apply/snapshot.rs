@@ -10,7 +10,6 @@ use super::refusals::{MAX_CLAIM_LEN, check_name, check_text, isr_changed, not_li
 use crate::event::EventKind;
 use crate::outcome::{Done, Outcome, Refused};
 use crate::state::{Attachment, Lifecycle, Snapshot, SnapshotState, State, Volume};
-use crate::version::ClusterVersion;
 use std::collections::BTreeSet;
 use types::{Epoch, IsrVersion, ReplicaId, SnapshotId, VolumeId};
 
@@ -94,7 +93,7 @@ impl Change {
             hidden: spec.hidden,
             claim: String::new(),
             group: None,
-            sequence: next_sequence(state, volume),
+            sequence: Some(next_sequence(state, volume)),
         };
         let message = format!("{} is being taken", named(&record));
         state.snapshots.insert(snapshot, record);
@@ -280,13 +279,10 @@ impl Change {
 
 /// A number above those of the volume's snapshots and of its last backup. Unlike a Raft index, it also
 /// rises in a rebuilt cluster that has adopted the volume.
-fn next_sequence(state: &State, volume: &Volume) -> Option<u64> {
-    if state.version < ClusterVersion::INTEGRITY {
-        return None;
-    }
+fn next_sequence(state: &State, volume: &Volume) -> u64 {
     let of_snapshots = state.snapshots_of(volume.volume).filter_map(|snapshot| snapshot.sequence);
     let of_backup = volume.backups.and_then(|backups| backups.sequence);
-    Some(of_snapshots.chain(of_backup).max().unwrap_or(0).saturating_add(1))
+    of_snapshots.chain(of_backup).max().unwrap_or(0).saturating_add(1)
 }
 
 /// Refuses to delete a snapshot that a volume is being populated from.

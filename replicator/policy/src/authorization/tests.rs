@@ -56,8 +56,8 @@ fn a_node_proposes_only_what_concerns_its_own_attachment_or_disk() {
 }
 
 #[test]
-fn a_node_loses_its_administrative_commands_when_the_upgrade_is_finalized() {
-    let mut state = attached().state;
+fn a_node_has_no_administrative_commands() {
+    let state = attached().state;
     let volume = VOLUME;
     let late = Some(Late { volume, current: Epoch(1) });
     let administrative = [Some(Administrative); 3];
@@ -81,15 +81,9 @@ fn a_node_loses_its_administrative_commands_when_the_upgrade_is_finalized() {
             [None, None, late],
         ),
     ] {
-        for (version, expected) in
-            [(ClusterVersion::BACKUPS, [None; 3]), (ClusterVersion::INTEGRITY, expected)]
-        {
-            state.version = version;
-            let found = [1, 2, 3].map(|node| denial(&state, NodeId(node), &command));
-            assert_eq!(found, expected, "{command:?} at version {version}");
-        }
+        let found = [1, 2, 3].map(|node| denial(&state, NodeId(node), &command));
+        assert_eq!(found, expected, "{command:?}");
     }
-    assert!(!nodes_are_administrators(&State::default()));
 }
 
 /// The status of claims to epochs 1 to 4, while node 3 is the leader.

@@ -37,11 +37,7 @@ struct World {
 impl World {
     fn new(nodes: &[u64]) -> Self {
         let mut world = Self { cluster: Cluster::new(), copies: BTreeMap::new() };
-        for version in
-            [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY, ClusterVersion::LAST_COPY]
-        {
-            world.cluster.done(Command::FinalizeUpgrade { version });
-        }
+        world.cluster.done(Command::FinalizeUpgrade { version: ClusterVersion::LAST_COPY });
         let mut first = BTreeMap::new();
         for number in 1..=VOLUMES {
             let volume = VolumeId(Uuid::from_u128(number));

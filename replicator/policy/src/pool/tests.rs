@@ -262,8 +262,7 @@ fn a_disk_error_is_not_reported_as_the_result_of_a_task() {
 
 #[test]
 fn pools_get_no_feature_while_a_rollback_to_a_release_without_it_is_possible() {
-    assert_eq!(features(ClusterVersion::BACKUPS).count(), 0);
-    assert!(features(ClusterVersion::INTEGRITY).eq([PoolFeature::CopyBack]));
+    assert!(features(ClusterVersion::FIRST).eq([PoolFeature::CopyBack]));
     assert!(
         features(ClusterVersion::LAST_COPY).any(|feature| feature == PoolFeature::RedundantJournal)
     );

@@ -554,29 +554,18 @@ fn replica_outside_the_allowed_topology_is_moved() {
 
 #[test]
 fn volume_is_rebuilt_after_the_node_of_its_internal_attachment_went_down() {
-    use metadata::ClusterVersion;
-    for version in [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY] {
-        let mut cluster = Cluster::new();
-        cluster.done(Command::FinalizeUpgrade { version });
-        cluster.volume(&[1, 2]);
-        let volume = VOLUME;
-        let instance = crate::testing::ENGINE;
-        let node = NodeId(2);
-        let expected_epoch = Epoch(0);
-        cluster.done(Command::BeginAttach {
-            volume,
-            node,
-            instance,
-            expected_epoch,
-            internal: true,
-        });
-        cluster.mark_down(2);
-        cluster.done(Command::Fence { volume, expected_epoch: Epoch(1) });
-        cluster.done(Command::FenceSealed { volume, epoch: Epoch(2), replica: replica(1) });
-        let is_detached = cluster.state.volumes[&VOLUME].attachment == Attachment::Detached;
-        assert_eq!(is_detached, version == ClusterVersion::INTEGRITY);
-        assert_eq!(cluster.next(&[2]), "rebuild on 1");
-    }
+    let mut cluster = Cluster::new();
+    cluster.volume(&[1, 2]);
+    let volume = VOLUME;
+    let instance = crate::testing::ENGINE;
+    let node = NodeId(2);
+    let expected_epoch = Epoch(0);
+    cluster.done(Command::BeginAttach { volume, node, instance, expected_epoch, internal: true });
+    cluster.mark_down(2);
+    cluster.done(Command::Fence { volume, expected_epoch: Epoch(1) });
+    cluster.done(Command::FenceSealed { volume, epoch: Epoch(2), replica: replica(1) });
+    assert_eq!(cluster.state.volumes[&VOLUME].attachment, Attachment::Detached);
+    assert_eq!(cluster.next(&[2]), "rebuild on 1");
 }
 
 #[test]

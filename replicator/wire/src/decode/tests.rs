@@ -25,7 +25,6 @@ fn samples() -> Vec<Frame> {
         last_closed: EraStamp { epoch: Epoch(8), era: Era(4) },
         same_boot: true,
         write_back: true,
-        checks: false,
         opening_mark: false,
         unverified: false,
         clean: false,

@@ -135,9 +135,6 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
 
     let other = e2e::lab(2).await.unwrap();
     let client = other.client(1).unwrap();
-    e2e::eventually("it is finalized", async || Ok(client.get_cluster().await?.version > 1))
-        .await
-        .unwrap();
     let declined =
         format!("({}; echo no | holdfast backup restore --all)", other.shell_environment());
     site.refused(&declined, "not confirmed");

@@ -29,10 +29,6 @@ impl Site {
         let volume = e2e::volume(&lab, "db", size_mib * MIB).await.unwrap();
         let device =
             lab.local_client(1).unwrap().attach_volume(&volume.volume_id, "").await.unwrap().device;
-        let finalized = async || {
-            Ok(lab.client(1)?.get_cluster().await?.version >= client::backup::CLUSTER_VERSION)
-        };
-        e2e::eventually("a new cluster needs no finalizing", finalized).await.unwrap();
         let site = Self { lab, target: "target", tools, device };
         site.sh("echo ' the key' >backup.key");
         site

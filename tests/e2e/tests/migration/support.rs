@@ -3,15 +3,12 @@
 use super::ledger::Ledger;
 use super::qemu::{self, Origin, Qemu, Until};
 use client::api::Volume;
-use e2e::{TIMEOUT, TestLab, differing_blocks, eventually, in_sync, skipped};
+use e2e::{TIMEOUT, TestLab, differing_blocks, in_sync, skipped};
 use lab::Lab;
 use lab::kubelet::{Claim, Kubelet};
 use proto::csi::volume_capability::access_mode::Mode;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-/// The first cluster version with live migration.
-const CLUSTER_VERSION: u32 = 3;
 
 /// Starts three nodes, or reports the test as skipped.
 pub async fn cluster() -> Option<TestLab> {
@@ -22,8 +19,6 @@ pub async fn cluster() -> Option<TestLab> {
     }
     let lab = e2e::lab(3).await.unwrap();
     qemu::build_guest(&lab);
-    let is_current = async || Ok(lab.client(1)?.get_cluster().await?.version >= CLUSTER_VERSION);
-    eventually("the cluster version is raised", is_current).await.unwrap();
     Some(lab)
 }
 

@@ -58,7 +58,6 @@ impl Lab {
 
     /// Waits until all pods are up to date, and `nodes` nodes are healthy.
     pub fn ready(&self, nodes: usize) {
-        // Release 0.3.0 has fewer Deployments.
         let deployments = self.0.kubectl(&["get", "deployments", "-n", SYSTEM, "-oname"]).unwrap();
         for object in ["daemonset/holdfast-node"].into_iter().chain(deployments.lines()) {
             self.0.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT]).unwrap();

@@ -9,7 +9,6 @@ use crate::event::Event;
 use crate::node::Death;
 use crate::world::World;
 use core::time::Duration;
-use metadata::ClusterVersion;
 use std::collections::BTreeMap;
 use types::{EngineInstance, Epoch, VolumeId};
 
@@ -52,9 +51,7 @@ impl World {
         let client = self.add_client(client);
         let max_wait = Duration::from_secs(self.rng.below(3));
         // Only every other volume, so that the others keep refusing a second pod.
-        let migratable = volume.is_multiple_of(2)
-            && self.state(n).is_some_and(|state| state.version >= ClusterVersion::INTEGRITY)
-            && self.rng.chance(70);
+        let migratable = volume.is_multiple_of(2) && self.rng.chance(70);
         let attach = async move |api: client::Client, id: String| {
             if migratable {
                 return Ok(Epoch(api.attach_migratable(&id, "", max_wait, None).await?.epoch));

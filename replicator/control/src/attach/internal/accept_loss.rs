@@ -1,7 +1,6 @@
 //! Accepts the loss of the blocks that a scrub could read on no replica.
 
-use super::attachment::COMMAND_TIMEOUT;
-use crate::attach::part::Attacher;
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::convert::node_name;
 use crate::node::Node;
 use crate::status::written;

@@ -1,16 +1,12 @@
 //! Begins and ends an internal attachment.
 
-use crate::attach::attachments::{Operation, Origin, in_flight};
 use crate::attach::begin::{Purpose, activate, admit};
 use crate::attach::end;
+use crate::attach::operations::{Operation, Origin, in_flight};
 use crate::attach::part::Attacher;
-use core::time::Duration;
 use policy::attachment::is_ours;
 use tonic::Status;
 use types::{EngineInstance, Epoch, VolumeId};
-
-/// Timeout of one command, long enough for a change of leader.
-pub(super) const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// An engine that runs without a device; it must be [stopped](Internal::stop) and
 /// [released](Internal::release).
@@ -58,8 +54,8 @@ impl<'a> Internal<'a> {
 
     /// Whether the record still grants the volume to this engine, and it has not failed.
     pub(super) fn works(&self) -> bool {
-        let local = self.attacher.attachments.inner();
-        local.get(&self.volume).is_some_and(|local| local.failed.is_none())
+        let attachment = self.attacher.attachments.get(self.volume);
+        attachment.is_some_and(|attachment| attachment.failure().is_none())
             && is_ours(&self.attacher.node.meta.state(), self.volume, self.epoch, self.instance)
     }
 
@@ -80,13 +76,11 @@ impl<'a> Internal<'a> {
 /// Whether this node still has the engine or device of an attachment that a fence or a recovery has
 /// ended.
 pub(super) fn is_superseded(attacher: &Attacher, volume: VolumeId) -> bool {
-    let locals = attacher.attachments.inner();
-    locals.get(&volume).is_some_and(|local| {
-        !is_ours(&attacher.node.meta.state(), volume, local.epoch, local.instance)
-    })
+    let attachment = attacher.attachments.get(volume);
+    attachment.is_some_and(|attachment| !attachment.is_granted(&attacher.node.meta.state(), volume))
 }
 
 /// Locks `volume` for an internal attachment; ABORTED while another operation is in flight.
 pub(super) fn internally(attacher: &Attacher, volume: VolumeId) -> Result<Operation, Status> {
-    attacher.attachments.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
+    attacher.operations.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
 }

@@ -1,8 +1,8 @@
 //! Writes an image that a client sends into a new volume, through an internal attachment. The volume
 //! becomes usable only after the end of the image has arrived and is flushed on the whole ISR.
 
-use super::attachment::{COMMAND_TIMEOUT, Internal, internally};
-use crate::attach::part::Attacher;
+use super::attachment::{Internal, internally};
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::attach::{damage, keys};
 use crate::node::Node;
 use crate::pools::catalog;
@@ -14,7 +14,7 @@ use core::ops::RangeInclusive;
 use encryption::SectorCipher;
 use engine::LostAction;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
-use metadata::{ClusterVersion, Command, Restore, WrappedKey};
+use metadata::{Command, Restore, WrappedKey};
 use tonic::{Status, Streaming};
 use types::{BlockOp, Buf, Epoch, ErrorCode, LostBlocks, VolumeId};
 
@@ -184,11 +184,6 @@ async fn copy(
 
 /// Makes reads of the block at `offset` fail, because the backup lacks it.
 async fn mark_lost(attacher: &Attacher, volume: VolumeId, offset: u64) -> Result<(), Status> {
-    if attacher.node.meta.state().version < ClusterVersion::INTEGRITY {
-        return Err(Status::unimplemented(ErrorCode::VersionMismatch.tag(
-            "a backup with lost blocks needs cluster version 3: upgrade all nodes, and run `holdfast cluster finalize`",
-        )));
-    }
     written("writing the image", attacher.data.lost(volume, offset, LostAction::Mark).await)
 }
 

@@ -1,7 +1,8 @@
 //! Reverts a detached volume to a snapshot (R26).
 
-use super::attachment::{COMMAND_TIMEOUT, Internal, internally};
-use crate::attach::part::Attacher;
+use super::attachment::{Internal, internally};
+use crate::attach::operations::run_to_completion;
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::pools::catalog;
 use crate::status::data_status;
 use metadata::Command;
@@ -16,14 +17,14 @@ use types::{Epoch, VolumeId};
 pub(crate) async fn revert(attacher: &Arc<Attacher>, volume: VolumeId) -> Result<(), Status> {
     let operation = internally(attacher, volume)?;
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move {
+    run_to_completion("the revert", async move {
         let internal = Internal::begin(&attacher, volume, operation).await?;
         let reverted = revert_with(&attacher, volume, internal.epoch()).await;
         let clean = internal.stop().await;
         internal.release(clean).await;
         reverted
-    });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the revert ended unexpectedly")))
+    })
+    .await
 }
 
 /// Reverts the volume with its active engine.

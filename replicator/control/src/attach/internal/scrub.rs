@@ -3,6 +3,7 @@
 use super::accept_loss;
 use super::attachment::{Internal, internally};
 use crate::attach::damage;
+use crate::attach::operations::run_to_completion;
 use crate::attach::part::Attacher;
 use crate::node::Node;
 use crate::status::data_status;
@@ -34,14 +35,14 @@ pub(crate) async fn scrub(
     on_loss: OnLoss,
 ) -> Result<CompareResult, Status> {
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move {
+    run_to_completion("the scrub", async move {
         let work = compare(&attacher, volume, 0..u64::MAX, on_loss);
-        if attacher.attachments.inner().contains_key(&volume) {
+        if attacher.attachments.get(volume).is_some() {
             return work.await;
         }
         while_detached(&attacher, volume, work).await
-    });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the scrub ended unexpectedly")))
+    })
+    .await
 }
 
 /// Runs `work` with an internal attachment of a detached volume, until another operation needs the volume.

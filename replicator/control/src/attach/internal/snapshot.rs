@@ -1,7 +1,8 @@
 //! The engine's side of a snapshot (R26). A detached volume gets an internal attachment for it.
 
-use super::attachment::{COMMAND_TIMEOUT, Internal, internally, is_superseded};
-use crate::attach::part::Attacher;
+use super::attachment::{Internal, internally, is_superseded};
+use crate::attach::operations::run_to_completion;
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use client::api::{AwaitBarrierRequest, EventKind};
 use core::time::Duration;
 use data::DataError;
@@ -27,9 +28,8 @@ pub(crate) async fn take_snapshot(
     coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move {
-        let serves =
-            attacher.attachments.inner().get(&volume).is_some_and(|local| local.device.is_some());
+    run_to_completion("the snapshot", async move {
+        let serves = attacher.attachments.device(volume).is_some();
         if serves && !is_superseded(&attacher, volume) {
             attacher.filesystems.sync(&attacher.node.events, volume).await;
             return take(&attacher, volume, snapshot, coordinator).await;
@@ -46,8 +46,8 @@ pub(crate) async fn take_snapshot(
         let clean = internal.stop().await;
         internal.release(clean).await;
         taken
-    });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the snapshot ended unexpectedly")))
+    })
+    .await
 }
 
 /// Reports each barrier that the engine has `reached` to node `at`, and passes on the answer.

@@ -1,9 +1,8 @@
 //! Runs the scrub that the deletion of a surplus replica waits for (R37), on the node that has the
 //! volume's engine. For a detached volume, the leader starts an offline rebuild to get one.
 
-use super::attachment::COMMAND_TIMEOUT;
 use super::scrub::{SCRUB_STEP, compare_alone};
-use crate::attach::part::Attacher;
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use core::time::Duration;
 use metadata::{Attachment, Command, Volume};
 use policy::replace::awaits_scrub;

@@ -3,17 +3,16 @@
 use super::follow::follow;
 use super::requests::Forwarder;
 use crate::access::Caller;
-use crate::attach::attachments::Local;
 use crate::attach::end::{Stopped, release, stop};
+use crate::attach::operations::run_to_completion;
 use crate::attach::part::Attacher;
 use crate::attach::resize::resize;
-use crate::attach::standby::{Phase, Role, Standby};
+use crate::attach::state::{Attachment, Event, Role, State};
 use crate::status::{data_status, denied, invalid};
 use core::time::Duration;
 use encryption::SectorCipher;
 use metadata::Migration;
-use policy::attachment::is_ours;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tonic::Status;
 use types::{BlockOp, EngineInstance, MAX_IO, SECTOR, VolumeId};
 
@@ -62,9 +61,9 @@ pub(crate) async fn read_for_peer(
             "whole sectors, at most 1 MiB",
         ));
     }
-    let device = match attacher.attachments.inner().get(&volume) {
-        Some(Local { device: Some(device), failed: None, standby: None, .. }) => Arc::clone(device),
-        _ => return Err(no_engine(volume)),
+    let Some(Attachment { state: State::Serving(device), .. }) = attacher.attachments.get(volume)
+    else {
+        return Err(no_engine(volume));
     };
     let size = attacher.data.device_size(volume).await.map_err(|_| no_engine(volume))?;
     // After an expansion, the caller's device may have been resized first.
@@ -95,10 +94,9 @@ pub(crate) async fn hand_over(
     volume: VolumeId,
     id: EngineInstance,
 ) -> Result<(), Status> {
-    // Spawned, so that a cancelled call cannot leave the engine half stopped.
     let attacher = Arc::clone(attacher);
-    let work = runtime::spawn(async move { run(&attacher, &caller, volume, id).await });
-    work.await.unwrap_or_else(|_| Err(Status::internal("the hand-over ended unexpectedly")))
+    run_to_completion("the hand-over", async move { run(&attacher, &caller, volume, id).await })
+        .await
 }
 
 async fn run(
@@ -111,20 +109,17 @@ async fn run(
     // There is no way back, so the migration must not have been aborted, and Raft must have a leader.
     node.proposer.catch_up(CATCH_UP_TIMEOUT).await?;
     authorize(attacher, caller, volume, id)?;
-    let _operation = attacher.attachments.begin_queued(volume).await;
+    let _operation = attacher.operations.begin_queued(volume).await;
     let migration = authorize(attacher, caller, volume, id)?;
     if migration.source != node.config.node {
         return Err(denied(format!("{caller} may not take volume {volume} back")));
     }
-    let (device, epoch, instance) = match attacher.attachments.inner().get(&volume) {
-        Some(Local { device: Some(device), standby: None, epoch, instance, .. })
-            if is_ours(&node.meta.state(), volume, *epoch, *instance) =>
-        {
-            (Arc::clone(device), *epoch, *instance)
-        }
-        // If the record still names this node, `release_dead` ends that.
-        _ => return Ok(()),
-    };
+    // Without an engine there is nothing to hand over. If the record still names this node, `release_dead`
+    // ends that.
+    let Some(attachment) = attacher.attachments.get(volume) else { return Ok(()) };
+    let is_granted = attachment.has_engine() && attachment.is_granted(&node.meta.state(), volume);
+    let Some(device) = attachment.device().filter(|_| is_granted) else { return Ok(()) };
+    let Attachment { epoch, instance, .. } = attachment;
     let size = attacher
         .data
         .device_size(volume)
@@ -132,20 +127,12 @@ async fn run(
         .map_err(|error| data_status("handing over", &error))?;
     // Before the first write fails, make sure that no later daemon resumes the device (R4).
     device.disown().await;
-    let standby = Standby::new(Role::Source, id);
-    attacher.attachments.hand_over(volume, Arc::clone(&standby));
-    let forwarder = Arc::new(Forwarder {
-        attacher: Arc::clone(attacher),
-        volume,
-        epoch,
-        standby: Arc::clone(&standby),
-        key: device.key().cloned(),
-        other: migration.target,
-        connection: Mutex::default(),
-    });
+    attacher.attachments.apply(volume, Event::HandOver { migration: id });
+    let key = device.key().cloned();
+    let forwarder = Forwarder::new(attacher, volume, epoch, migration, Role::Source, key);
     forwarder.divert(size);
     let clean = stop(attacher, volume).await;
-    standby.enter(Phase::Forwarding { flushed: clean });
+    attacher.attachments.apply(volume, Event::EngineStopped { clean });
     runtime::spawn(follow(forwarder));
     release(node, volume, Some(Stopped { epoch, instance, clean })).await
 }

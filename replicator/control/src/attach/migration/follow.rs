@@ -3,7 +3,7 @@
 
 use super::requests::Forwarder;
 use crate::attach::begin::{Purpose, activate, begin_epoch};
-use crate::attach::standby::{Phase, Role, Standby};
+use crate::attach::state::{Event, Role};
 use crate::attach::{end, failure};
 use client::api::HandOverVolumeRequest;
 use core::time::Duration;
@@ -17,24 +17,23 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Runs until the device has an engine, has failed or is removed.
 pub(super) async fn follow(device: Arc<Forwarder>) {
     let node = &device.attacher.node;
-    let standby = &device.standby;
     let volume = device.volume;
     // The status changes with every applied entry, and with a suspension.
     let mut status = node.meta.watch_status();
-    let mut demands = standby.demand.subscribe();
+    let mut demands = device.demand.subscribe();
     loop {
-        let phase = standby.phase();
-        if !standby.is_live() {
+        let route = device.route();
+        if !device.is_migrating() {
             return;
         }
         let superseded = status.borrow_and_update().suspended == Some(Suspension::Superseded);
         let demand = *demands.borrow_and_update();
         let state = node.meta.state();
         let record = match state.volumes.get(&volume) {
-            Some(record) if !superseded && is_entitled(record, standby) => record,
+            Some(record) if !superseded && is_entitled(record, &device) => record,
             _ => return device.fail("its migration has ended: all I/O fails until it is detached"),
         };
-        if standby.role == Role::Target && takes_over(&state, record, node.config.node, demand) {
+        if device.role == Role::Target && takes_over(&state, record, node.config.node, demand) {
             if record.user() == Some(device.other) && !state.is_down(device.other) {
                 request_hand_over(&device).await;
             }
@@ -46,7 +45,7 @@ pub(super) async fn follow(device: Arc<Forwarder>) {
         }
         tokio::select! {
             biased;
-            () = standby.left(phase) => {}
+            () = device.route_changed(route) => {}
             _ = demands.changed() => {}
             changed = status.changed() => if changed.is_err() {
                 return;
@@ -56,16 +55,16 @@ pub(super) async fn follow(device: Arc<Forwarder>) {
 }
 
 /// Only the target outlives the record of its migration: without that, it refuses the source's reads.
-fn is_entitled(record: &Volume, standby: &Standby) -> bool {
-    let is_recorded = record.migration.is_some_and(|migration| migration.id == standby.id);
-    is_current(record, standby.id) && (is_recorded || standby.role == Role::Target)
+fn is_entitled(record: &Volume, device: &Forwarder) -> bool {
+    let is_recorded = record.migration.is_some_and(|migration| migration.id == device.id);
+    is_current(record, device.id) && (is_recorded || device.role == Role::Target)
 }
 
 /// A failure is only logged: Raft knows whether the source has released the volume.
 async fn request_hand_over(device: &Forwarder) {
     let request = HandOverVolumeRequest {
         volume_id: device.volume.to_string(),
-        migration_id: device.standby.id.to_string(),
+        migration_id: device.id.to_string(),
     };
     if let Ok(peer) = device.peer()
         && let Err(error) = peer.hand_over_volume(request).await
@@ -80,10 +79,10 @@ async fn request_hand_over(device: &Forwarder) {
 async fn take_over(device: &Forwarder) -> Result<(), Status> {
     let attacher = &device.attacher;
     let volume = device.volume;
-    let id = device.standby.id;
+    let id = device.id;
     let ended = || Status::aborted(format!("the migration of volume {volume} has ended here"));
-    let _operation = attacher.attachments.begin_queued(volume).await;
-    if !device.standby.is_live() || attacher.attachments.device(volume).is_none() {
+    let _operation = attacher.operations.begin_queued(volume).await;
+    if !device.is_migrating() || attacher.attachments.device(volume).is_none() {
         return Err(ended());
     }
     let purpose = Purpose::Migration { id };
@@ -94,13 +93,13 @@ async fn take_over(device: &Forwarder) -> Result<(), Status> {
         return Err(ended());
     }
     let activated = activate(attacher, volume, epoch, id, &purpose, device.key.as_ref()).await;
-    if activated.is_err() || !attacher.attachments.switch(volume, epoch) {
+    if activated.is_err() || attacher.attachments.apply(volume, Event::Switch(epoch)).is_none() {
         end::stop(attacher, volume).await;
         return activated;
     }
     // In this order, so that the engine has the write-back log before its first write.
     attacher.data.end_diversion(volume);
-    device.standby.enter(Phase::Attached);
+    attacher.attachments.apply(volume, Event::EndDiversion);
     // A failure that the engine reported before the switch found no attachment of its epoch.
     if attacher.data.engine_status(volume).await.is_none_or(|status| status.failed.is_some()) {
         failure::fail(attacher, volume, epoch, "its engine failed at the end of the migration");

@@ -3,18 +3,20 @@
 
 use crate::attach::failure;
 use crate::attach::part::Attacher;
-use crate::attach::standby::{Phase, Role, Standby};
+use crate::attach::state::{Event, Role, Route};
 use client::Client;
 use client::api::{EventKind, ForwardReadRequest};
 use core::time::Duration;
 use data::Diversion;
 use encryption::{DataKey, SectorCipher};
+use metadata::Migration;
+use policy::migration::Demand;
 use runtime::{Instant, sleep, timeout_at};
 use std::sync::{Arc, Mutex, PoisonError};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tonic::{Code, Status};
 use types::plant::{Bug, planted};
-use types::{BlockOp, BlockResult, Buf, Epoch, IoError, NodeId, VolumeId};
+use types::{BlockOp, BlockResult, Buf, EngineInstance, Epoch, IoError, NodeId, VolumeId};
 
 /// Deadline of one call to the other node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,15 +27,58 @@ pub(super) struct Forwarder {
     pub(super) attacher: Arc<Attacher>,
     pub(super) volume: VolumeId,
     /// Of the local attachment.
-    pub(super) epoch: Epoch,
-    pub(super) standby: Arc<Standby>,
+    epoch: Epoch,
+    /// See [`Migration::id`].
+    pub(super) id: EngineInstance,
+    pub(super) role: Role,
+    /// What the device's requests are waiting for.
+    pub(super) demand: watch::Sender<Demand>,
     pub(super) key: Option<DataKey>,
     /// The other node of the migration.
     pub(super) other: NodeId,
-    pub(super) connection: Mutex<Option<Arc<Client>>>,
+    connection: Mutex<Option<Arc<Client>>>,
 }
 
 impl Forwarder {
+    pub(super) fn new(
+        attacher: &Arc<Attacher>,
+        volume: VolumeId,
+        epoch: Epoch,
+        migration: Migration,
+        role: Role,
+        key: Option<DataKey>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            attacher: Arc::clone(attacher),
+            volume,
+            epoch,
+            id: migration.id,
+            role,
+            demand: watch::Sender::default(),
+            key,
+            other: match role {
+                Role::Source => migration.target,
+                Role::Target => migration.source,
+            },
+            connection: Mutex::default(),
+        })
+    }
+
+    /// Whether the device still works without an engine.
+    pub(super) fn is_migrating(&self) -> bool {
+        let attachment = self.attacher.attachments.get(self.volume);
+        attachment.is_some_and(|attachment| attachment.migration() == Some(self.id))
+    }
+
+    pub(super) fn route(&self) -> Route {
+        self.attacher.attachments.route(self.volume, self.id)
+    }
+
+    /// Completes once the route is no longer `route`.
+    pub(super) async fn route_changed(&self, route: Route) {
+        self.attacher.attachments.route_changed(self.volume, self.id, route).await;
+    }
+
     /// Diverts the requests of a device of `size` bytes, and serves them until the diversion ends.
     pub(super) fn divert(self: &Arc<Self>, size: u64) {
         let (sender, mut requests) = mpsc::unbounded_channel();
@@ -70,17 +115,16 @@ impl Forwarder {
 
     /// Fails all requests from now on. A target that has just taken over is not affected.
     pub(super) fn fail(&self, reason: &str) {
-        let failed = match self.standby.role {
-            Role::Source => self.standby.enter(Phase::Ended),
-            Role::Target => {
-                self.standby.is_live()
-                    && failure::fail(&self.attacher, self.volume, self.epoch, reason)
-            }
-        };
-        if failed {
-            let events = &self.attacher.node.events;
-            events.local(EventKind::AttachmentFailed, Some(self.volume), Some(self.epoch), reason);
+        let end = Event::EndMigration { migration: self.id, reason: reason.to_owned() };
+        if self.attacher.attachments.apply(self.volume, end).is_none() {
+            return;
         }
+        // A source was disowned when it handed over.
+        if self.role == Role::Target {
+            runtime::spawn(failure::disown(Arc::clone(&self.attacher), self.volume, self.epoch));
+        }
+        let events = &self.attacher.node.events;
+        events.local(EventKind::AttachmentFailed, Some(self.volume), Some(self.epoch), reason);
     }
 
     fn io_timeout(&self) -> Duration {
@@ -93,42 +137,38 @@ impl Forwarder {
     async fn serve(&self, op: BlockOp) -> BlockResult {
         let deadline = Instant::now() + self.io_timeout();
         loop {
-            let phase = self.standby.phase();
-            match phase {
-                Phase::Ended => return Err(IoError::Fenced),
-                Phase::Attached => {
-                    return self
-                        .attacher
-                        .data
-                        .io(self.volume, op)
-                        .await
-                        .unwrap_or(Err(IoError::Io));
+            let route = self.route();
+            match route {
+                Route::Fail => return Err(IoError::Fenced),
+                Route::Engine => {
+                    let result = self.attacher.data.io(self.volume, op).await;
+                    return result.unwrap_or(Err(IoError::Io));
                 }
-                Phase::Stopping => {}
-                Phase::Forwarding { flushed } => {
+                Route::Wait => {}
+                Route::Forward { flushed } => {
                     if let Some(result) = self.forward(&op, flushed, deadline).await {
                         return result;
                     }
                 }
             }
-            if timeout_at(deadline, self.standby.left(phase)).await.is_err() {
+            if timeout_at(deadline, self.route_changed(route)).await.is_err() {
                 self.fail("a request timed out during the migration");
-                self.standby.left(phase).await;
+                self.route_changed(route).await;
             }
         }
     }
 
-    /// Returns `None` if the request needs the next phase, or has timed out.
+    /// Returns `None` if the request needs another route, or has timed out.
     async fn forward(&self, op: &BlockOp, flushed: bool, deadline: Instant) -> Option<BlockResult> {
         match *op {
             BlockOp::Read { offset, len } => {
-                self.standby.demand.send_modify(|demand| demand.reads += 1);
+                self.demand.send_modify(|demand| demand.reads += 1);
                 let result = tokio::select! {
                     biased;
-                    () = self.standby.left(Phase::Forwarding { flushed }) => None,
+                    () = self.route_changed(Route::Forward { flushed }) => None,
                     result = timeout_at(deadline, self.read(offset, len)) => result.ok(),
                 };
-                self.standby.demand.send_modify(|demand| demand.reads -= 1);
+                self.demand.send_modify(|demand| demand.reads -= 1);
                 result
             }
             // It is always correct to report no hole.
@@ -136,11 +176,11 @@ impl Forwarder {
             BlockOp::Flush if flushed => Some(Ok(None)),
             BlockOp::Flush => Some(Err(IoError::Io)),
             BlockOp::Write { .. } | BlockOp::Discard { .. } | BlockOp::WriteZeroes { .. } => {
-                match self.standby.role {
+                match self.role {
                     Role::Source if planted(Bug::AckAfterHandOver) => Some(Ok(None)),
                     Role::Source => Some(Err(IoError::Fenced)),
                     Role::Target => {
-                        self.standby.demand.send_modify(|demand| demand.write = true);
+                        self.demand.send_modify(|demand| demand.write = true);
                         None
                     }
                 }
@@ -152,7 +192,7 @@ impl Forwarder {
     async fn read(&self, offset: u64, length: u32) -> BlockResult {
         let request = ForwardReadRequest {
             volume_id: self.volume.to_string(),
-            migration_id: self.standby.id.to_string(),
+            migration_id: self.id.to_string(),
             offset,
             length,
         };

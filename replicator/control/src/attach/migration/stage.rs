@@ -2,27 +2,23 @@
 
 use super::follow::follow;
 use super::requests::Forwarder;
-use crate::attach::attachments::Local;
 use crate::attach::begin::healthy;
 use crate::attach::describe::describe;
 use crate::attach::device::{Frontend, InheritedDevice};
 use crate::attach::end;
 use crate::attach::keys::check_unlocked;
-use crate::attach::part::Attacher;
-use crate::attach::standby::{Role, Standby};
+use crate::attach::operations::run_to_completion;
+use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
+use crate::attach::state::{Attachment, Event, Role, State};
 use crate::attach::wait::attach;
-use crate::status::refused_status;
 use client::api;
 use core::time::Duration;
 use encryption::DataKey;
-use metadata::{ClusterVersion, Command, Refused};
+use metadata::Command;
 use policy::attachment::members;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use tonic::Status;
 use types::{EngineInstance, Epoch, ErrorCode, VolumeId};
-
-/// Timeout of one command, long enough for a change of leader.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Like [`attach`], but allows a migration. If a node that is up has allowed one, this node becomes
 /// its target instead. Idempotent.
@@ -36,25 +32,18 @@ pub(crate) async fn attach_migratable(
     let node = &attacher.node;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
-    let needed = ClusterVersion::INTEGRITY;
-    if state.version < needed {
-        return Err(refused_status(&Refused::NotFinalized { needed, current: state.version }));
-    }
     if let Some(record) = state.volumes.get(&volume)
         && record.migratable
         && record.user().is_some_and(|user| user != node.config.node && !state.is_down(user))
     {
         let epoch = record.epoch;
-        let operation = attacher.attachments.begin_after_background(volume).await?;
-        // Spawned, so that a cancelled call cannot leave a half-finished device.
+        let operation = attacher.operations.begin_after_background(volume).await?;
         let attacher = Arc::clone(attacher);
-        let work = runtime::spawn(async move {
+        return run_to_completion("the attach", async move {
             let _operation = operation;
             stage(&attacher, volume, epoch, frontend, key).await
-        });
-        return work
-            .await
-            .unwrap_or_else(|_| Err(Status::internal("the attach ended unexpectedly")));
+        })
+        .await;
     }
     let attachment = attach(attacher, volume, frontend, key, max_wait).await?;
     if !attachment.migration_target {
@@ -77,10 +66,7 @@ async fn stage(
     }
     check_unlocked(&node.meta.state(), volume, key.as_ref())?;
     check_paths(attacher, volume)?;
-    let frontend = match frontend {
-        Some(frontend) => frontend,
-        None => attacher.kernel_device()?,
-    };
+    let frontend = attacher.frontend(frontend)?;
     end::tear_down(attacher, volume).await;
     end::leave_migration(node, volume).await?;
     let id = EngineInstance(runtime::new_uuid());
@@ -91,7 +77,9 @@ async fn stage(
         || Status::aborted(format!("the migration of volume {volume} ended while attaching"));
     become_target(attacher, volume, id, key.clone()).ok_or_else(ended)?;
     match attacher.devices.create(volume, frontend, id, key).await {
-        Ok(device) => attacher.attachments.set_device(volume, device),
+        Ok(device) => {
+            attacher.attachments.apply(volume, Event::AddDevice(device));
+        }
         Err(status) => {
             end::tear_down(attacher, volume).await;
             return Err(status);
@@ -139,7 +127,7 @@ pub(crate) async fn resume_target(
         return Ok(None);
     };
     let served = device.resume(id).await?;
-    attacher.attachments.set_device(volume, served);
+    attacher.attachments.apply(volume, Event::AddDevice(served));
     Ok(Some(epoch))
 }
 
@@ -156,25 +144,10 @@ fn become_target(
     let migration =
         record.migration.filter(|migration| migration.id == id && !migration.switched)?;
     let epoch = record.epoch;
-    let standby = Standby::new(Role::Target, id);
-    let local = Local {
-        epoch,
-        instance: id,
-        device: None,
-        failed: None,
-        standby: Some(Arc::clone(&standby)),
-    };
-    attacher.attachments.inner().insert(volume, local);
+    let target = Attachment { epoch, instance: id, state: State::Target { device: None } };
+    attacher.attachments.insert(volume, target);
     attacher.data.choose_thread(volume, &members(&state, record, migration.target));
-    let forwarder = Arc::new(Forwarder {
-        attacher: Arc::clone(attacher),
-        volume,
-        epoch,
-        standby,
-        key,
-        other: migration.source,
-        connection: Mutex::default(),
-    });
+    let forwarder = Forwarder::new(attacher, volume, epoch, migration, Role::Target, key);
     forwarder.divert(record.size);
     runtime::spawn(follow(forwarder));
     Some(epoch)

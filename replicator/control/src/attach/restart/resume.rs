@@ -1,11 +1,12 @@
 //! Resumes a kernel device that the previous daemon served (R14). This is an attach with the next
 //! epoch, after which the kernel resends its unanswered requests.
 
-use crate::attach::attachments::Origin;
 use crate::attach::begin::{Purpose, activate, admit};
 use crate::attach::device::InheritedDevice;
 use crate::attach::migration::stage::resume_target;
+use crate::attach::operations::Origin;
 use crate::attach::part::Attacher;
+use crate::attach::state::Event;
 use crate::attach::{end, limits};
 use client::api::EventKind;
 use core::time::Duration;
@@ -32,7 +33,7 @@ impl Resuming {
 pub(crate) fn resume_all(attacher: &Arc<Attacher>, tasks: &mut JoinSet<()>) -> Resuming {
     let resuming = watch::Sender::new(());
     for device in attacher.devices.take_inherited() {
-        let Ok(operation) = attacher.attachments.begin_as(device.volume(), Origin::Takeover) else {
+        let Ok(operation) = attacher.operations.begin_as(device.volume(), Origin::Takeover) else {
             continue;
         };
         let attacher = Arc::clone(attacher);
@@ -94,7 +95,7 @@ async fn run(attacher: &Arc<Attacher>, device: &mut dyn InheritedDevice) -> Resu
     };
     activate(attacher, volume, epoch, instance, &purpose, device.key()).await?;
     let served = device.resume(instance).await?;
-    attacher.attachments.set_device(volume, served);
+    attacher.attachments.apply(volume, Event::AddDevice(served));
     if let Some(record) = attacher.node.meta.state().volumes.get(&volume) {
         limits::apply(attacher, record);
     }

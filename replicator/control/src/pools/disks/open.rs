@@ -187,7 +187,7 @@ impl Disks {
         let store::PoolStats { capacity, free, .. } = pool.stats;
         tracing::info!(pool = %id, path = disk.path(), capacity, free, "the pool is open");
         // A catalog that this release does not support ends the daemon, and must change nothing.
-        let is_supported = Versions::SUPPORTED.check_encoded(&pool.catalog).is_ok();
+        let is_supported = Versions::OF_CATALOGS.check_encoded(&pool.catalog).is_ok();
         let catalog = Catalog::decode(&pool.catalog).unwrap_or_default();
         let refuse_new_epochs = is_supported && may_be_ahead(&self.meta, &catalog.position()).await;
         let _claims = self.claims.lock().await;

@@ -152,7 +152,7 @@ impl ControlService {
             broken_paths: self.0.paths.broken.borrow().clone(),
             notices: node.events.notices(),
             dead_mounts: self.0.attacher.dead_mounts(),
-            lost_devices: self.0.attacher.lost_devices(),
+            lost_devices: self.0.attacher.lost_devices().into_iter().collect(),
             links: self.0.paths.links.borrow().clone(),
             unix_ms: crate::clock::unix_ms(),
         })

@@ -8,7 +8,7 @@ use crate::status::{CommandError, denied, invalid};
 use client::api;
 use core::time::Duration;
 use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State};
-use policy::authorization::{is_member, nodes_are_administrators};
+use policy::authorization::is_member;
 use runtime::timeout;
 use tonic::Status;
 use types::{EngineInstance, Epoch, ErrorCode, FailureTimeout, NodeId};
@@ -119,7 +119,7 @@ impl ControlService {
         };
         match caller.node() {
             Some(own) if own == id => caller.check_node_name(&name)?,
-            _ => check_administrator(&state, caller, "add another node")?,
+            _ => check_administrator(caller, "add another node")?,
         }
         let control_address = address.to_string();
         let add = Command::AddNode { node: id, name, control_address };
@@ -239,7 +239,7 @@ impl ControlService {
         let mut state = (*self.leader_state().await?).clone();
         // Each node of a new cluster asks for its newest version, and all but the first come too late.
         if request.version > state.version.0 {
-            check_administrator(&state, caller, "finalize an upgrade")?;
+            check_administrator(caller, "finalize an upgrade")?;
         }
         if let Some(node) = state.nodes.keys().find(|node| self.0.heartbeats.has_diverged(**node)) {
             return Err(Status::failed_precondition(format!(
@@ -313,10 +313,9 @@ impl ControlService {
 }
 
 /// Refuses a node, in the calls that both nodes and administrators may make.
-fn check_administrator(state: &State, caller: &Caller, what: &str) -> Result<(), Status> {
+fn check_administrator(caller: &Caller, what: &str) -> Result<(), Status> {
     match caller.node() {
         None => Ok(()),
-        Some(node) if is_member(state, node) && nodes_are_administrators(state) => Ok(()),
         Some(_) => Err(denied(format!("{caller} may not {what}"))),
     }
 }

@@ -65,8 +65,7 @@ fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
     }
 }
 
-/// Each end receives both forms of KeyUpdate: the request, and the reply that requests nothing. The
-/// latter is what a 0.3.0 peer with kernel TLS sends.
+/// Each end receives both forms of KeyUpdate: the request, and the reply that requests nothing.
 #[test]
 fn frames_survive_key_updates() {
     let ring = &mut Ring::new(16).unwrap();

@@ -80,7 +80,7 @@ pub(super) struct RegionCheck {
 /// only one with the right data.
 pub(super) fn participants(core: &Core) -> Option<Mask> {
     let members = core.which(Member::may_be_in_sync);
-    let able = core.which(|member| member.is_healthy() && member.supports_checks());
+    let able = core.which(|member| member.is_healthy() && member.has_sealed());
     let is_possible = core.is_active() && !core.is_reverting() && members.without(able).is_empty();
     is_possible.then_some(members)
 }

@@ -68,11 +68,10 @@ pub(super) struct RegionCopy {
 
 impl RegionCopy {
     pub fn new(id: u64, region: Region, known: Option<Vec<(u64, u64)>>) -> Self {
-        let both = Mask::one(region.target).with(Mask::one(region.source));
         Self {
             region,
             purpose: Purpose::Job(Job::Copy(id)),
-            stage: Stage::Hashing(Hashes::new(both, region.len)),
+            stage: Stage::Hashing(Hashes::new(region.len)),
             known,
             in_flight: 0,
             sources: Mask::default(),
@@ -130,7 +129,7 @@ impl RegionCopy {
             // The target keeps the block, and the check that follows its return repairs the source.
             (Outcome::Refused(_), Some(Request::Repair { .. }), _) => {}
             (Outcome::Refused(error), request, _) => {
-                if let Some(end) = self.refused(core, member, request.as_ref(), &error) {
+                if let Some(end) = self.refused(member, request.as_ref(), &error) {
                     return end;
                 }
             }
@@ -138,7 +137,7 @@ impl RegionCopy {
             (Outcome::Replied(Reply::Hashes(found)), _, Stage::Hashing(hashes))
                 if hashes.fit(&found) =>
             {
-                self.hashed(core, member, Some(found));
+                self.hashed(core, found);
             }
             (Outcome::Replied(Reply::Blocks(blocks)), _, Stage::Checking(reports))
                 if blocks.is_empty() || blocks.len() as u64 == self.region.len / BLOCK =>
@@ -206,7 +205,6 @@ impl RegionCopy {
     /// Returns `None` if the copy can continue.
     fn refused(
         &mut self,
-        core: &mut Core,
         member: usize,
         request: Option<&Request>,
         error: &WireError,
@@ -219,29 +217,19 @@ impl RegionCopy {
         }
         if is_unreadable(error) && request.is_none_or(Request::is_read) {
             self.is_source_damaged |= member == source;
-            let can_salvage =
-                [source, target].iter().all(|side| core.member(*side).supports_checks());
-            match self.stage {
-                Stage::Hashing(_) | Stage::Copying | Stage::Interrupted if can_salvage => {
-                    self.stage = Stage::Interrupted;
-                    return None;
-                }
-                // Data that the target cannot read is simply overwritten.
-                Stage::Hashing(_) if member == target => {
-                    self.hashed(core, member, None);
-                    return None;
-                }
-                _ => {}
+            if matches!(self.stage, Stage::Hashing(_) | Stage::Copying | Stage::Interrupted) {
+                self.stage = Stage::Interrupted;
+                return None;
             }
         }
         let side = if member == target { "target" } else { "source" };
         Some(Copied::Failed(format!("on the {side}: {error}")))
     }
 
-    fn hashed(&mut self, core: &mut Core, member: usize, found: Option<Vec<u128>>) {
+    fn hashed(&mut self, core: &mut Core, found: Vec<u128>) {
         let Stage::Hashing(hashes) = &mut self.stage else { return };
-        if let Some(difference) = hashes.add(member, found) {
-            self.copy(core, what_to_copy::extents(self.region.offset, self.region.len, difference));
+        if let Some(blocks) = hashes.add(found) {
+            self.copy(core, what_to_copy::extents(self.region.offset, self.region.len, blocks));
         }
     }
 
@@ -265,7 +253,7 @@ impl RegionCopy {
         };
         // During the attach, the other members may differ from the source.
         let is_source =
-            |member: &Member| core.is_active() && member.is_source() && member.supports_checks();
+            |member: &Member| core.is_active() && member.is_source() && member.has_sealed();
         self.sources = core.which(is_source).with(Mask::one(source));
         self.stage = Stage::Checking(Vec::new());
         for member in self.sources.iter() {

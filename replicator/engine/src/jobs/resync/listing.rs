@@ -113,14 +113,14 @@ impl Listing {
         let mut listing = Self { pass, step: Step::LaterChanges, lists: 0, plan };
         let source = core.member(pass.source);
         match pass.missing {
-            Some(StoredSnapshot { snapshot, .. }) if source.supports_checks() => {
+            Some(StoredSnapshot { snapshot, .. }) => {
                 // A write that the list does not reflect belongs to an era that is still open.
                 listing.plan.afterwards.equal = source.info.map(|info| info.last_closed);
                 let request =
                     Request::Differences { snapshot: None, base: Some(snapshot), first: 0 };
                 listing.request(core, pass.source, request);
             }
-            _ => listing.list_intents(core, baseline),
+            None => listing.list_intents(core, baseline),
         }
         listing
     }
@@ -242,9 +242,8 @@ impl Listing {
             Base::Snapshot(snapshot) => Some(snapshot),
         };
         let Some(&first) = self.plan.regions.first() else { return };
-        let is_supported = [source, target].iter().all(|side| core.member(*side).supports_checks());
         // Complete dirty bitmaps are more precise.
-        if !is_supported || self.plan.dirty.is_complete() {
+        if self.plan.dirty.is_complete() {
             return;
         }
         self.step = Step::Differences;

@@ -2,7 +2,6 @@
 //! the 64 KiB blocks of a region, and which of those are sent as data or as zeros. This module
 //! sends no requests.
 
-use super::hashes::Difference;
 use crate::core::Core;
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -87,13 +86,9 @@ pub(super) fn is_within(region: u32, size: u64) -> bool {
     u64::from(region) * REGION < size
 }
 
-/// The offsets and lengths to read from the region of `len` bytes at `offset`: the blocks whose
-/// hashes differ, or all blocks if the target could not read the region.
-pub(super) fn extents(offset: u64, len: u64, difference: Difference) -> Vec<(u64, u64)> {
-    let Difference { mut blocks, unreadable } = difference;
-    if !unreadable.is_empty() {
-        blocks = (0..len.div_ceil(HASH_BLOCK)).collect();
-    }
+/// The offsets and lengths to read from the region of `len` bytes at `offset`, for the hash `blocks` that
+/// differ.
+pub(super) fn extents(offset: u64, len: u64, blocks: Vec<u64>) -> Vec<(u64, u64)> {
     let end = offset + len;
     let mut extents: Vec<(u64, u64)> = Vec::new();
     for block in blocks {

@@ -142,10 +142,9 @@ fn shrink_and_grow() {
             ("begin 1; activate a; grow b; grow b", "NotEligible"),
             ("begin 1; activate a; grow b v1", "IsrChanged"),
             // A member that has stayed through a reboot.
-            ("finalize 3; begin 1; activate ab; grow b boot=8", "Isr v2"),
-            ("finalize 3; begin 1; activate ab; grow b boot=8; grow b boot=8", "NotEligible"),
-            ("finalize 3; begin 1; activate ab; shrink b; grow b boot=8 v2", "IsrChanged"),
-            ("finalize 2; begin 1; activate ab; grow b boot=8", "NotEligible"),
+            ("begin 1; activate ab; grow b boot=8", "Isr v2"),
+            ("begin 1; activate ab; grow b boot=8; grow b boot=8", "NotEligible"),
+            ("begin 1; activate ab; shrink b; grow b boot=8 v2", "IsrChanged"),
             ("begin 1; activate a; grow b @0", "Superseded"),
             ("begin 1; grow b", "WrongState"),
             ("begin 1; activate a; grow z", "NoReplica"),

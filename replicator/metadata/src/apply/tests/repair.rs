@@ -144,9 +144,7 @@ fn activation_reports_the_members_that_it_drops() {
 }
 
 #[test]
-fn seal_ends_the_fence_of_an_internal_attachment_from_version_3() {
-    for (finalize, expected) in [("finalize 2", "fenced"), ("finalize 3", "detached")] {
-        let scenario = Scenario::after(finalize).then("begin 1 internal; down 1; fence; sealed b");
-        assert_eq!(scenario.volume().attachment.as_str(), expected, "{finalize}");
-    }
+fn seal_ends_the_fence_of_an_internal_attachment() {
+    let scenario = Scenario::after("begin 1 internal; down 1; fence; sealed b");
+    assert_eq!(scenario.volume().attachment.as_str(), "detached");
 }

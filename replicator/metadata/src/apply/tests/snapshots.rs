@@ -3,8 +3,7 @@
 use super::scenario::{replica, snapshot};
 use super::{Scenario, check};
 use crate::{
-    Attachment, ClusterVersion, Command, EventKind, Lifecycle, ReplicaState, SnapshotState, Source,
-    decode, encode,
+    Attachment, Command, EventKind, Lifecycle, ReplicaState, SnapshotState, Source, decode, encode,
 };
 use types::VolumeId;
 use uuid::Uuid;
@@ -35,12 +34,10 @@ fn other() -> VolumeId {
 }
 
 #[test]
-fn sequence_numbers_order_snapshots_and_backups_from_version_3() {
-    let mut scenario = taken();
-    scenario.state.version = ClusterVersion::INTEGRITY;
-    let mut scenario = after(scenario, &["snap y", "taken y ab", "snap z", "taken z ab"]);
+fn sequence_numbers_order_snapshots_and_backups() {
+    let mut scenario = after(taken(), &["snap y", "taken y ab", "snap z", "taken z ab"]);
     let sequences = ["x", "y", "z"].map(|name| scenario.state.snapshots[&snapshot(name)].sequence);
-    assert_eq!(sequences, [None, Some(1), Some(2)]);
+    assert_eq!(sequences, [Some(1), Some(2), Some(3)]);
 
     let volume = scenario.volume().volume;
     for (sequence, last_unix_ms, expected) in [

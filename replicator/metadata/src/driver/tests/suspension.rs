@@ -89,9 +89,7 @@ fn restored_log_that_has_outgrown_the_pool_is_noticed_even_after_a_restart() {
         let build = crate::Build::current();
         cluster.must(leader, Command::RegisterNode(crate::NodeInfo { build, ..info(node) }));
     }
-    for version in 2..=crate::ClusterVersion::LAST_COPY.0 {
-        cluster.must(leader, Command::FinalizeUpgrade { version: crate::ClusterVersion(version) });
-    }
+    cluster.must(leader, Command::FinalizeUpgrade { version: crate::ClusterVersion::LAST_COPY });
     let action = Command::RecordAction { volume: None, message: "action".into() };
     let images = [1, 2, 3].map(|node| (node, image(&cluster, node)));
     let before_image = cluster.state(leader).position();

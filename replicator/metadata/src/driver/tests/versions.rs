@@ -3,8 +3,8 @@
 use super::cluster::{Cluster, info};
 use crate::*;
 
-const OLD: Versions = Versions { oldest: ClusterVersion(1), newest: ClusterVersion(1) };
-const NEW: Versions = Versions { newest: ClusterVersion(2), ..OLD };
+const OLD: Versions = Versions { oldest: ClusterVersion(3), newest: ClusterVersion(3) };
+const NEW: Versions = Versions { newest: ClusterVersion(4), ..OLD };
 const FINALIZE: Command = Command::FinalizeUpgrade { version: NEW.newest };
 
 fn restart(cluster: &mut Cluster, node: u64, versions: Versions) -> Result<(), DriverError> {
@@ -44,12 +44,7 @@ fn version_rises_only_when_all_members_support_it() {
     assert!(matches!(outcome(cluster, FINALIZE), Err(Refused::VersionUnsupported { .. })));
 
     install(cluster, 3, NEW);
-    let newer = Command::RecordBackup {
-        volume: Default::default(),
-        last_unix_ms: 1,
-        due_unix_ms: None,
-        sequence: None,
-    };
+    let newer = Command::ReportLoss { volume: Default::default(), report: Default::default() };
     assert!(matches!(outcome(cluster, newer.clone()), Err(Refused::NotFinalized { .. })));
     outcome(cluster, FINALIZE).unwrap();
     assert!(matches!(outcome(cluster, newer), Err(Refused::NoVolume { .. })));
@@ -66,7 +61,7 @@ fn build_outside_the_range_does_not_start_and_changes_nothing() {
     (1..=3).for_each(|node| install(cluster, node, NEW));
     outcome(cluster, FINALIZE).unwrap();
     let error = restart(cluster, 1, OLD).unwrap_err().to_string();
-    assert!(error.contains("has version 2") && error.contains("cluster version 1"), "{error}");
+    assert!(error.contains("has version 4") && error.contains("cluster version 3"), "{error}");
     install(cluster, 1, too_new);
     assert_eq!(cluster.state(1).digest(), cluster.state(2).digest());
 }

@@ -70,15 +70,3 @@ fn deletion_is_not_stalled_while_it_waits_for_a_node() {
     leader.run(JOB_INTERVAL, no_reports);
     assert_eq!(leader.stalled(), []);
 }
-
-#[test]
-fn rebuild_is_not_stalled_on_a_node_whose_release_reports_no_progress() {
-    let mut leader = Leader::new();
-    let state = &mut leader.cluster.state;
-    let mut old_node = state.nodes[&NodeId(1)].clone();
-    old_node.build.versions.newest = ClusterVersion::BACKUPS;
-    state.nodes.insert(NodeId(1), old_node);
-    leader.cluster.shrink(2);
-    leader.run(2 * STALL_TIMEOUT, no_reports);
-    assert_eq!(leader.stalled(), []);
-}

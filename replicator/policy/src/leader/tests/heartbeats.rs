@@ -123,8 +123,7 @@ fn volume_is_pending_only_while_it_lacks_a_replica() {
 
 #[test]
 fn restarted_node_must_show_its_digest_again_before_an_upgrade_is_finalized() {
-    let mut state = Cluster::new().state;
-    state.version = metadata::ClusterVersion::BACKUPS;
+    let state = Cluster::new().state;
     let digest = crate::upgrade::Digest::of(&state);
     let mut table = HeartbeatTable::new(at(0)).finalizing_after(Some(Duration::ZERO));
     for node in [2, 3] {

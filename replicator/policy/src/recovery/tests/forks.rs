@@ -9,9 +9,7 @@ use types::IsrMark;
 /// one of the restored logs.
 fn histories() -> (State, State) {
     let mut cluster = Cluster::attached(&[1, 2]);
-    for version in 2..=ClusterVersion::LAST_COPY.0 {
-        cluster.done(Command::FinalizeUpgrade { version: ClusterVersion(version) });
-    }
+    cluster.done(Command::FinalizeUpgrade { version: ClusterVersion::LAST_COPY });
     let mut restored = cluster.state.clone();
     cluster.leaves(2);
     cluster.snapshot(1, false);

@@ -41,7 +41,7 @@ fn survivor_without_an_open_pool_remains_the_same_node() {
 #[test]
 fn recovery_keeps_the_version_and_the_removed_nodes_and_is_recorded_as_an_event() {
     let mut before = Cluster::new().state;
-    before.version = ClusterVersion::INTEGRITY;
+    before.version = ClusterVersion::LAST_COPY;
     before.removed_nodes.insert(NodeId(9));
     let state = plan(&[survivor(&before, 1)], &on(1)).unwrap().state;
     assert_eq!(state.version, before.version);

@@ -7,9 +7,7 @@ use types::LostBlocks;
 /// Like [`attached`], in a cluster that has finalized its upgrade.
 fn upgraded(repl: u64) -> Cluster {
     let mut cluster = attached(repl);
-    for version in [ClusterVersion::BACKUPS, ClusterVersion::INTEGRITY, ClusterVersion::LAST_COPY] {
-        cluster.done(Command::FinalizeUpgrade { version });
-    }
+    cluster.done(Command::FinalizeUpgrade { version: ClusterVersion::LAST_COPY });
     cluster
 }
 

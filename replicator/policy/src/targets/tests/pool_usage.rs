@@ -3,7 +3,6 @@
 use crate::capacity::Pool;
 use crate::leader::HeartbeatTable;
 use crate::testing::{Cluster, VOLUME, info, location, pool, replica};
-use metadata::ClusterVersion;
 use store::{FamilyInfo, PoolStats, ReplicaInfo, Usage};
 use types::{Instant, NodeId};
 
@@ -43,15 +42,6 @@ fn pool_is_full_while_the_storage_below_it_is_full() {
 fn two_clones_share_all_that_is_not_exclusive() {
     let shares = pool_with_clones(false).shares;
     assert_eq!(shares.at_least(shares.replicas[&replica(1)], shares.replicas[&replica(2)]), 70);
-}
-
-#[test]
-fn epochs_and_shares_are_not_reported_to_an_older_cluster() {
-    let usage = pool_with_clones(false);
-    assert_eq!(usage.clone().for_version(ClusterVersion::INTEGRITY), usage);
-    let older = usage.for_version(ClusterVersion::BACKUPS);
-    assert!(older.sealed.is_empty());
-    assert!(older.shares.replicas.is_empty());
 }
 
 #[test]

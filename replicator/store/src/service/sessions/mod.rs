@@ -549,7 +549,6 @@ fn sealed(pool: &Pool, index: ReplicaIndex) -> Reply {
         same_boot: state.in_use.is_none_or(|boot| boot == pool.boot()),
         clean: state.in_use.is_none(),
         write_back: state.isr.write_back,
-        checks: true,
         opening_mark: true,
         unverified: pool.unverified().regions(index, 0).next().is_some(),
         size: state.size,

@@ -1,0 +1,253 @@
+//! `holdfast pool`.
+
+use crate::cluster::replace_disk::{CONNECT_TIMEOUT, FORMAT_TIMEOUT};
+use crate::connection::target::{Target, find_node};
+use crate::terminal::output::{Output, Table};
+use anyhow::{Context as _, Result, bail};
+use client::Client;
+use client::api::{
+    AddPoolRequest, ClusterView, GetClusterResponse, Node, NodeState, Pool, PoolMode, Replica,
+    ReplicaStatus, Volume,
+};
+use core::time::Duration;
+use health::{in_sync, label, size};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+/// How long a node may take to describe its disks.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A drain counts as blocked once no replica has been on its way for this long. The leader waits
+/// 10 s before it rebuilds a detached volume.
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum PoolCommand {
+    /// List the pools of all nodes, and the configured disks that were refused.
+    List {
+        /// Only those of this node, by name or id.
+        node: Option<String>,
+    },
+    /// Add a disk, partition or file to a running node.
+    ///
+    /// A blank device is formatted, and a former pool of this cluster is taken up with its data. A
+    /// device that is in use or holds anything else is refused and left unchanged. The cluster
+    /// remembers the pool, so the node's configuration need not name it.
+    Add {
+        /// Node name or id.
+        node: String,
+        /// Absolute path of the device or file on that node.
+        path: String,
+        /// Class of the pool: high, medium or low [default: that of the node].
+        #[arg(long, value_name = "CLASS")]
+        priority_io: Option<String>,
+    },
+    /// Keep new replicas out of a pool.
+    Cordon(Choice),
+    /// Let a pool take new replicas again, and end its drain.
+    Uncordon(Choice),
+    /// Move all replicas out of a pool, and keep new ones out.
+    ///
+    /// Each replica is rebuilt before it is removed, on the same node if it can be. Volumes stay in
+    /// use. The replicas of a dead disk are rebuilt at once. The drain continues without this command.
+    Drain {
+        #[command(flatten)]
+        choice: Choice,
+        /// Return at once instead of when the pool is empty.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// Remove a drained pool from the cluster. Its data blocks are not overwritten.
+    Remove(Choice),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct Choice {
+    /// Node name or id.
+    node: String,
+    /// Path or id of the pool, as `holdfast pool list` shows it.
+    pool: String,
+}
+
+impl Choice {
+    async fn find(&self, client: &Client) -> Result<(Node, Pool)> {
+        let node = find_node(client, &self.node).await?;
+        let named = |pool: &&Pool| pool.path == self.pool || pool.pool_id == self.pool;
+        let pool = node.pools.iter().find(named).cloned().with_context(|| {
+            let paths: Vec<_> = node.pools.iter().map(|pool| pool.path.as_str()).collect();
+            format!("{} has no pool {:?}; its pools: [{}]", node.name, self.pool, paths.join(", "))
+        })?;
+        Ok((node, pool))
+    }
+
+    async fn set_mode(&self, client: &Client, mode: PoolMode) -> Result<(Node, Pool)> {
+        let (node, pool) = self.find(client).await?;
+        client.set_pool_mode(&pool.pool_id, mode).await?;
+        Ok((node, Pool { mode: mode.into(), ..pool }))
+    }
+}
+
+pub async fn pool(target: &Target, command: PoolCommand, output: Output) -> Result<()> {
+    let client = target.client();
+    let reach = async |node: &Node| {
+        anyhow::Ok(
+            target
+                .reach(node, CONNECT_TIMEOUT)
+                .await?
+                .with_deadline(target.timeout_or(FORMAT_TIMEOUT)),
+        )
+    };
+    let ((node, pool), result) = match command {
+        PoolCommand::List { node } => return list(target, node, output).await,
+        PoolCommand::Add { node, path, priority_io } => {
+            let node = find_node(&client, &node).await?;
+            let request = AddPoolRequest { path, priority_io: priority_io.unwrap_or_default() };
+            let pool = reach(&node).await?.add_pool(request).await?;
+            ((node, pool), "was added")
+        }
+        PoolCommand::Cordon(choice) => {
+            (choice.set_mode(&client, PoolMode::Cordoned).await?, "is cordoned")
+        }
+        PoolCommand::Uncordon(choice) => {
+            (choice.set_mode(&client, PoolMode::Active).await?, "is active")
+        }
+        PoolCommand::Drain { choice, no_wait: true } => {
+            (choice.set_mode(&client, PoolMode::Draining).await?, "is draining")
+        }
+        PoolCommand::Drain { choice, .. } => {
+            let (node, pool) = choice.set_mode(&client, PoolMode::Draining).await?;
+            drained(&client, &pool.pool_id).await?;
+            ((node, Pool { replica_count: 0, provisioned_bytes: 0, ..pool }), "is drained")
+        }
+        PoolCommand::Remove(choice) => {
+            let (node, pool) = choice.find(&client).await?;
+            let erased = reach(&node).await?.remove_pool(&pool.pool_id).await?.erased;
+            if pool.configured {
+                eprintln!("Take {} out of the configuration of {} too.", pool.path, node.name);
+            }
+            (
+                (node, pool),
+                if erased {
+                    "was removed. Its header was erased; the data blocks stay readable until they are overwritten"
+                } else {
+                    "was removed, but its header could not be erased"
+                },
+            )
+        }
+    };
+    output.line(&if output.json {
+        to_json(&node, &pool).to_string()
+    } else {
+        format!("The pool {} of {} {result}.", pool.path, node.name)
+    })
+}
+
+fn to_json(node: &Node, pool: &Pool) -> Value {
+    let mut value = json!(pool);
+    value["node"] = json!(node.node);
+    value["node_name"] = json!(node.name);
+    value
+}
+
+async fn list(target: &Target, only: Option<String>, output: Output) -> Result<()> {
+    let nodes = match only {
+        Some(name) => vec![find_node(&target.client(), &name).await?],
+        None => target.client().view_cluster(ClusterView::NeedsAttention).await?.nodes,
+    };
+    let report = async |node: &Node| {
+        if node.state() != NodeState::Up {
+            return None;
+        }
+        target.reach(node, REPORT_TIMEOUT).await.ok()?.get_node().await.ok()
+    };
+    let reports = futures::future::join_all(nodes.iter().map(report)).await;
+    let mut table = Table::new(&[
+        "NODE",
+        "PATH",
+        "STATE",
+        "MODE",
+        "CLASS",
+        "SIZE",
+        "USED",
+        "PROVISIONED",
+        "REPLICAS",
+    ]);
+    let mut values = Vec::new();
+    for (node, report) in nodes.iter().zip(reports) {
+        for pool in node.pools_with(report.as_ref()) {
+            let state = if report.is_some() { pool.state().name() } else { "unreachable" };
+            let used =
+                if report.is_some() { format!("{}%", pool.used_percent()) } else { "?".into() };
+            let mut value = to_json(node, &pool);
+            value["state"] = state.into();
+            values.push(value);
+            let mode = pool.mode().to_string();
+            table.row([
+                node.name.clone(),
+                pool.path,
+                state.into(),
+                mode,
+                pool.priority_io,
+                size(pool.bytes),
+                used,
+                size(pool.provisioned_bytes),
+                pool.replica_count.to_string(),
+            ]);
+        }
+    }
+    output.show(&json!(values), || table)
+}
+
+/// Waits until the pool `id` has no replicas. Fails if its drain was ended or is blocked.
+async fn drained(client: &Client, id: &str) -> Result<()> {
+    let mut progressed = Instant::now();
+    let mut shown = 0;
+    loop {
+        let cluster = client.get_cluster().await?;
+        let mut pools = cluster.nodes.iter().flat_map(|node| &node.pools);
+        let Some(pool) = pools.find(|pool| pool.pool_id == id && pool.replica_count > 0) else {
+            return Ok(());
+        };
+        if pool.mode() != PoolMode::Draining {
+            bail!("the drain was ended: {} is now {}", pool.path, pool.mode());
+        }
+        if shown != pool.replica_count {
+            shown = pool.replica_count;
+            eprintln!("Replicas left in {}: {shown}", pool.path);
+        }
+        match obstacles(&cluster, pool) {
+            None => progressed = Instant::now(),
+            Some(lines) if progressed.elapsed() > BLOCKED_TIMEOUT => bail!(
+                "some replicas cannot be moved; the drain continues once that changes:\n  {}",
+                lines.join("\n  ")
+            ),
+            Some(_) => {}
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Why each replica is still in `pool`; `None` while one of their volumes is being rebuilt.
+fn obstacles(cluster: &GetClusterResponse, pool: &Pool) -> Option<Vec<String>> {
+    let there = |replica: &Replica| {
+        replica.pool_id == pool.pool_id && replica.status() != ReplicaStatus::Deleting
+    };
+    let arrives = |replica: &Replica| {
+        matches!(replica.status(), ReplicaStatus::Rebuilding | ReplicaStatus::Stale)
+    };
+    let obstacle = |volume: &Volume| {
+        let why = match volume.rebuild_blocked.as_str() {
+            _ if in_sync(volume) == 0 => "no in-sync replica is reachable",
+            "" if volume.replicas.iter().any(arrives) => return None,
+            "" if volume.placement == "local" => {
+                "it is pinned, and its node has no other pool with space"
+            }
+            "" if volume.degraded => "it is degraded, and no pool takes another replica",
+            "" => "the pools of all suitable nodes are cordoned, draining or too full",
+            why => why,
+        };
+        Some(format!("{}: {why}", label(volume)))
+    };
+    let volumes = cluster.volumes.iter().chain(&cluster.deleted_volumes);
+    volumes.filter(|volume| volume.replicas.iter().any(there)).map(obstacle).collect()
+}

@@ -1,0 +1,131 @@
+//! The kind BackupTarget.
+
+use crate::schema::{AnyFields, NAME, is_default, label_selector, or_default};
+use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kube_derive::CustomResource;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema, CustomResource)]
+#[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupTarget")]
+#[kube(status = "TargetStatus")]
+#[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
+#[kube(
+    doc = "A restic repository in S3 or in a directory. Deleting this object deletes no backup."
+)]
+#[kube(
+    printcolumn(name = "URL", type_ = "string", json_path = ".spec.url"),
+    printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
+    printcolumn(name = "Last test", type_ = "date", json_path = ".status.lastProbeTime"),
+    printcolumn(name = "Last verified", type_ = "date", json_path = ".status.lastVerifiedTime"),
+    printcolumn(
+        name = "Append only",
+        type_ = "boolean",
+        json_path = ".status.appendOnly",
+        priority = 1
+    ),
+    printcolumn(name = "Error", type_ = "string", json_path = ".status.error")
+)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("x-kubernetes-validations" = [
+    { "rule": "has(self.url) != has(self.directory)", "message": "set either url or directory" }
+]))]
+pub struct TargetSpec {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(description = "s3:https://HOST/BUCKET/PREFIX")]
+    #[schemars(pattern("^s3:(https?://[^/]+/|//)[^/]+"))]
+    pub url: Option<String>,
+    /// A volume as in a pod, which user 65532 may write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<Directory>,
+    /// The labels of the namespaces whose BackupSources may restore from it. All namespaces if empty.
+    #[serde(default, skip_serializing_if = "is_default")]
+    #[schemars(schema_with = "label_selector")]
+    pub restore_namespace_selector: Option<LabelSelector>,
+    /// A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY.
+    #[schemars(pattern(NAME))]
+    pub secret_name: String,
+}
+
+impl TargetSpec {
+    /// The claim in Holdfast's namespace that has the directory, if it is on one.
+    pub fn claim_name(&self) -> Option<&str> {
+        Some(&self.directory.as_ref()?.persistent_volume_claim.as_ref()?.claim_name)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(extend("minProperties" = 1, "maxProperties" = 1))]
+pub struct Directory {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub nfs: Option<NfsDirectory>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub persistent_volume_claim: Option<ClaimDirectory>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct NfsDirectory {
+    pub server: String,
+    #[schemars(pattern("^/"))]
+    pub path: String,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct ClaimDirectory {
+    #[schemars(length(min = 1))]
+    pub claim_name: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetState {
+    /// It is new or has changed, and its first test has not ended.
+    Testing,
+    Ready,
+    Failing,
+}
+
+/// The results of the last test, verification and listing.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, rename_all = "camelCase")]
+#[schemars(with = "AnyFields", !default, !rename_all)]
+pub struct TargetStatus {
+    #[serde(deserialize_with = "or_default")]
+    pub state: Option<TargetState>,
+    pub error: String,
+    /// The generation of the spec that the other fields are about.
+    pub observed_generation: i64,
+    /// The last generation that had a repository. Once it has had one, an empty target is an
+    /// accident.
+    pub initialized_generation: i64,
+    /// The last value of the annotation `holdfast.dev/run-now` that was acted on.
+    pub run_now: String,
+    pub last_probe_time: Option<Timestamp>,
+    pub next_probe_time: Option<Timestamp>,
+    /// How many tests in a row have failed.
+    pub failures: u32,
+    pub append_only: Option<bool>,
+    /// All its data have been read since this time.
+    pub last_verified_time: Option<Timestamp>,
+    #[serde(deserialize_with = "or_default", skip_serializing_if = "is_default")]
+    pub listing: ListingStatus,
+}
+
+/// How far the BackupListings of a target are up to date.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ListingStatus {
+    /// A digest of everything whose change starts a listing.
+    pub cause: String,
+    /// The value of the annotation `holdfast.dev/list-now` when the last listing started.
+    pub request: String,
+    pub start_time: Option<Timestamp>,
+    pub running: bool,
+    /// When the last successful listing started.
+    pub time: Option<Timestamp>,
+    pub error: String,
+}

@@ -1,5 +1,5 @@
 {{- /* RBAC grants a verb on all objects of a kind. These policies hold the controllers, their sidecars and holdfast-web to Holdfast's own
-(docs/security.md). They allow what the controllers of 0.3.0 do, which run under them during an upgrade. */}}
+(docs/security.md). They must allow what the controllers of the previous release do, which run under them during an upgrade. */}}
 {{- include "holdfast.policy" (list . "holdfast-taint" "controller") }}
   matchConstraints:
     resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}]

@@ -8,8 +8,7 @@ use policy::attachment::is_ours;
 use tonic::Status;
 use types::{EngineInstance, Epoch, VolumeId};
 
-/// An engine that runs without a device; it must be [stopped](Internal::stop) and
-/// [released](Internal::release).
+/// An engine that runs without a device; it must be [ended](Internal::end).
 pub(super) struct Internal<'a> {
     attacher: &'a Attacher,
     volume: VolumeId,
@@ -57,6 +56,12 @@ impl<'a> Internal<'a> {
         let attachment = self.attacher.attachments.get(self.volume);
         attachment.is_some_and(|attachment| attachment.failure().is_none())
             && is_ours(&self.attacher.node.meta.state(), self.volume, self.epoch, self.instance)
+    }
+
+    /// Stops the engine, and releases the volume.
+    pub(super) async fn end(self) {
+        let clean = self.stop().await;
+        self.release(clean).await;
     }
 
     /// Stops the engine; returns whether it closed cleanly on every in-sync replica.

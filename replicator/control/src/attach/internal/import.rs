@@ -10,7 +10,6 @@ use crate::status::written;
 use client::api::import_request::Part;
 use client::api::{ImportRequest, Passphrases};
 use client::image::Verifier;
-use core::ops::RangeInclusive;
 use encryption::SectorCipher;
 use engine::LostAction;
 use futures::stream::{FuturesUnordered, TryStreamExt as _};
@@ -22,7 +21,8 @@ use types::{BlockOp, Buf, Epoch, ErrorCode, LostBlocks, VolumeId};
 const WINDOW: usize = 8;
 /// A restore records its progress this many times, but within these distances.
 const CHECKPOINTS: u64 = 16;
-const CHECKPOINT_BYTES: RangeInclusive<u64> = 16 << 20..=1 << 30;
+const MIN_CHECKPOINT_BYTES: u64 = 16 << 20;
+const MAX_CHECKPOINT_BYTES: u64 = 1 << 30;
 
 /// Populates `volume`, which has `size` bytes. After an error the caller must delete it.
 pub(crate) async fn import(
@@ -77,8 +77,7 @@ pub(crate) async fn restore(
         // The pools must have the key before any data (R30).
         catalog::sync_pools_of(&attacher.pools, volume).await?;
         let mut verifier = Verifier::new(size);
-        let interval =
-            (size / CHECKPOINTS).clamp(*CHECKPOINT_BYTES.start(), *CHECKPOINT_BYTES.end());
+        let interval = (size / CHECKPOINTS).clamp(MIN_CHECKPOINT_BYTES, MAX_CHECKPOINT_BYTES);
         while let Some(offset) =
             copy(attacher, volume, &mut verifier, None, image, interval).await?
         {
@@ -121,8 +120,7 @@ async fn populate(
         Ok(())
     };
     let populated = populated.await;
-    let clean = internal.stop().await;
-    internal.release(clean).await;
+    internal.end().await;
     populated
 }
 

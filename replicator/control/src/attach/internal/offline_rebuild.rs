@@ -40,8 +40,7 @@ pub(crate) async fn rebuild_offline(
                 tracing::info!(node = %attacher.node.config.node, %volume, "stopping the offline rebuild for another operation");
             }
         }
-        let clean = internal.stop().await;
-        internal.release(clean).await;
+        internal.end().await;
     });
     beginning
         .await

@@ -43,8 +43,26 @@ struct Detached {
     turn: u64,
     /// Where the scrub that is due continues, in bytes.
     scrub_from: Option<u64>,
-    /// The ISR, the last written epoch and the snapshots, when its losses were last checked.
-    rechecked: Option<(BTreeSet<ReplicaId>, Epoch, Vec<SnapshotId>)>,
+    /// What its losses were last checked in.
+    rechecked: Option<Contents>,
+}
+
+/// While this stays the same, checking a detached volume's losses again would find the same.
+#[derive(PartialEq)]
+struct Contents {
+    isr: BTreeSet<ReplicaId>,
+    last_written: Epoch,
+    snapshots: Vec<SnapshotId>,
+}
+
+impl Contents {
+    fn of(state: &State, record: &Volume) -> Self {
+        Self {
+            isr: record.isr.clone(),
+            last_written: record.last_written,
+            snapshots: state.snapshots_of(record.volume).map(|of| of.snapshot).collect(),
+        }
+    }
 }
 
 /// Runs forever.
@@ -144,25 +162,26 @@ async fn check(
     suspects: Vec<u32>,
 ) -> Result<(), Status> {
     let state = attacher.node.meta.state();
-    let is_idle =
-        |record: &&Volume| record.epoch == known.epoch && record.attachment == Attachment::Detached;
-    let Some(record) = state.volumes.get(&volume).filter(is_idle) else { return Ok(()) };
+    let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
+    if record.epoch != known.epoch || record.attachment != Attachment::Detached {
+        return Ok(());
+    }
     let in_sync = record.isr.iter().filter_map(|replica| record.replicas.get(replica));
     let available: Vec<_> = in_sync.filter(|replica| !state.is_unavailable(replica)).collect();
     // An attach would take an unavailable replica out of the ISR.
     if available.len() < record.isr.len() || known.since.elapsed() < ATTACH_DELAY {
         return Ok(());
     }
+    // Every node with a replica runs this, but only one needs to scrub.
     let is_responsible =
         available.first().is_some_and(|replica| replica.node == attacher.node.config.node);
     if !is_responsible {
         known.scrub_from = None;
     }
 
-    let snapshots = state.snapshots_of(volume).map(|record| record.snapshot).collect();
-    let situation = (record.isr.clone(), record.last_written, snapshots);
+    let contents = Contents::of(&state, record);
     let mut regions = lost_regions(&state, record);
-    if !is_responsible || known.rechecked.as_ref() == Some(&situation) {
+    if !is_responsible || known.rechecked.as_ref() == Some(&contents) {
         regions.clear();
     }
     regions.extend(suspects);
@@ -175,18 +194,11 @@ async fn check(
 
     let work = async {
         let began = Instant::now();
-        while began.elapsed() < TURN
-            && statistics::unverified(&attacher.pools).await.contains_key(&volume)
-        {
-            if !attacher.data.engine_status(volume).await.is_some_and(|status| status.active) {
-                return Err(Status::aborted("the engine has failed"));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
+        wait_until_verified(attacher, volume, began + TURN).await?;
         for start in regions.into_iter().map(|region| u64::from(region) * REGION) {
             compare(attacher, volume, start..start + REGION, OnLoss::Report).await?;
         }
-        known.rechecked = Some(situation);
+        known.rechecked = Some(contents);
         search(attacher, volume, began + TURN).await?;
         while began.elapsed() < TURN
             && let Some(from) = known.scrub_from
@@ -200,6 +212,23 @@ async fn check(
     let result = while_detached(attacher, volume, work).await;
     known.idle_since = Instant::now();
     result
+}
+
+/// Waits until the engine has checked the volume's unverified blocks, which it does by itself, or until `end`.
+async fn wait_until_verified(
+    attacher: &Attacher,
+    volume: VolumeId,
+    end: Instant,
+) -> Result<(), Status> {
+    while Instant::now() < end
+        && statistics::unverified(&attacher.pools).await.contains_key(&volume)
+    {
+        if !attacher.data.engine_status(volume).await.is_some_and(|status| status.active) {
+            return Err(Status::aborted("the engine has failed"));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Checks the bytes in which losses are suspected or unlisted, in ascending order and at most until `end`.

@@ -20,8 +20,7 @@ pub(crate) async fn revert(attacher: &Arc<Attacher>, volume: VolumeId) -> Result
     run_to_completion("the revert", async move {
         let internal = Internal::begin(&attacher, volume, operation).await?;
         let reverted = revert_with(&attacher, volume, internal.epoch()).await;
-        let clean = internal.stop().await;
-        internal.release(clean).await;
+        internal.end().await;
         reverted
     })
     .await

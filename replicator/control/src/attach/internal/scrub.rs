@@ -62,30 +62,36 @@ pub(super) async fn while_detached<T>(
         )));
     }
     let internal = Internal::begin(attacher, volume, internally(attacher, volume)?).await?;
-    let stopped = || {
-        let message =
-            "the scrub was stopped, because another operation needs the volume; repeat it";
-        Err(Status::aborted(ErrorCode::ConcurrentOperation.tag(message)))
-    };
     let result = tokio::select! {
         biased;
         result = work => result,
-        () = internal.wanted() => stopped(),
-        () = outdated(&attacher.node, volume) => stopped(),
+        () = internal.wanted() => Err(stopped()),
+        () = outdated(&attacher.node, volume) => Err(stopped()),
     };
-    let clean = internal.stop().await;
-    internal.release(clean).await;
+    internal.end().await;
     result
+}
+
+fn stopped() -> Status {
+    let message = "the scrub was stopped, because another operation needs the volume; repeat it";
+    Status::aborted(ErrorCode::ConcurrentOperation.tag(message))
 }
 
 /// Completes when the volume is to be reverted or has been expanded. An internal engine does neither.
 async fn outdated(node: &Node, volume: VolumeId) {
     let mut applied = node.meta.watch();
-    let situation = || {
-        node.meta.state().volumes.get(&volume).map(|record| (record.size, record.reverting_to()))
-    };
-    let begun_with = situation().map(|(size, _)| (size, None));
-    while situation() == begun_with && applied.changed().await.is_ok() {}
+    let size = node.meta.state().volumes.get(&volume).map(|record| record.size);
+    loop {
+        let state = node.meta.state();
+        let is_current = state
+            .volumes
+            .get(&volume)
+            .is_some_and(|record| Some(record.size) == size && record.reverting_to().is_none());
+        drop(state);
+        if !is_current || applied.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Compares whole regions with the volume's engine, and records what is lost in them.

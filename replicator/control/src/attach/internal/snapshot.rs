@@ -43,15 +43,14 @@ pub(crate) async fn take_snapshot(
         let operation = internally(&attacher, volume)?;
         let internal = Internal::begin(&attacher, volume, operation).await?;
         let taken = take(&attacher, volume, snapshot, coordinator).await;
-        let clean = internal.stop().await;
-        internal.release(clean).await;
+        internal.end().await;
         taken
     })
     .await
 }
 
 /// Reports each barrier that the engine has `reached` to node `at`, and passes on the answer.
-async fn relay_barriers(
+async fn report_barriers(
     attacher: &Attacher,
     volume: VolumeId,
     snapshot: SnapshotId,
@@ -80,9 +79,9 @@ async fn take(
     coordinator: Option<NodeId>,
 ) -> Result<(), Status> {
     let (barriers, reached) = mpsc::unbounded_channel();
-    let relay = async {
+    let reporting = async {
         if let Some(at) = coordinator {
-            relay_barriers(attacher, volume, snapshot, at, reached).await;
+            report_barriers(attacher, volume, snapshot, at, reached).await;
         }
         core::future::pending().await
     };
@@ -90,17 +89,10 @@ async fn take(
     let taken = tokio::select! {
         biased;
         taken = timeout(SNAPSHOT_TIMEOUT, work) => taken,
-        never = relay => never,
+        never = reporting => never,
     };
-    let taken =
-        taken.map_err(|_| Status::aborted("the snapshot timed out"))?.map_err(
-            |error| match error {
-                DataError::Snapshot(SnapshotError::Full(_)) => {
-                    Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
-                }
-                error => Status::aborted(error.to_string()),
-            },
-        )?;
+    let taken = taken.map_err(|_| Status::aborted("the snapshot timed out"))?;
+    let taken = taken.map_err(snapshot_status)?;
     let epoch = taken.epoch;
     let isr_version = taken.isr_version;
     let replicas = taken.replicas;
@@ -113,4 +105,13 @@ async fn take(
     attacher.node.proposer.propose(record, COMMAND_TIMEOUT).await?;
     attacher.node.events.local(EventKind::SnapshotPause, Some(volume), Some(epoch), &message);
     Ok(())
+}
+
+fn snapshot_status(error: DataError) -> Status {
+    match error {
+        DataError::Snapshot(SnapshotError::Full(_)) => {
+            Status::resource_exhausted(ErrorCode::PoolFull.tag(error))
+        }
+        error => Status::aborted(error.to_string()),
+    }
 }

@@ -20,8 +20,34 @@ fn control_address(state: &State, node: NodeId) -> String {
 /// are checked separately, because only an engine removes them from the ISR, and a detached volume
 /// has no engine.
 fn degraded(state: &State, volume: &Volume) -> bool {
-    let down = |id| volume.replicas.get(id).is_some_and(|replica| state.is_unavailable(replica));
-    volume.degraded() || (volume.is_replicated() && volume.isr.iter().any(down))
+    let mut in_sync = volume.isr.iter().filter_map(|id| volume.replicas.get(id));
+    volume.degraded()
+        || (volume.is_replicated() && in_sync.any(|replica| state.is_unavailable(replica)))
+}
+
+fn replica(state: &State, volume: &Volume, replica: &Replica) -> api::Replica {
+    let recorded = match replica.state {
+        ReplicaState::Creating => api::ReplicaState::Creating,
+        ReplicaState::Ready => api::ReplicaState::Ready,
+        ReplicaState::Failed => api::ReplicaState::Failed,
+        ReplicaState::Deleting => api::ReplicaState::Deleting,
+    };
+    api::Replica {
+        replica_id: replica.replica.to_string(),
+        node: replica.node.0,
+        node_name: node_name(state, replica.node),
+        incarnation: replica.incarnation.to_string(),
+        in_sync: volume.isr.contains(&replica.replica),
+        state: recorded.into(),
+        status: replica_status(state, volume, replica).into(),
+        disk_is_out: replica.state == ReplicaState::Ready
+            && state.is_unavailable(replica)
+            && !state.is_down(replica.node),
+        leaving: replica.leaving,
+        pool_id: replica.pool.to_string(),
+        control_address: control_address(state, replica.node),
+        former_member: volume.former_members().any(|former| former == replica),
+    }
 }
 
 fn replica_status(state: &State, volume: &Volume, replica: &Replica) -> api::ReplicaStatus {
@@ -63,12 +89,9 @@ pub(crate) fn share(state: &State, volume: &Volume) -> Option<api::Share> {
     Some(share)
 }
 
-/// `failed` is what the attached node last reported.
-pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volume {
-    // Callers want to know where the volume is in use. An internal attachment ends on its own and
-    // is not shown.
-    let attached = volume.user();
-    let shown = match (volume.lifecycle, &volume.attachment) {
+/// Callers want to know where the volume is in use. An internal attachment ends on its own and is not shown.
+fn volume_state(volume: &Volume) -> api::VolumeState {
+    match (volume.lifecycle, &volume.attachment) {
         (Lifecycle::Creating, _) => api::VolumeState::Creating,
         (Lifecycle::Populating, _) => api::VolumeState::Populating,
         (Lifecycle::SnapshotsOnly | Lifecycle::Deleting, _) => api::VolumeState::Deleting,
@@ -77,17 +100,25 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         (Lifecycle::Live, Attachment::Attaching { .. }) => api::VolumeState::Attaching,
         (Lifecycle::Live, Attachment::Attached { .. }) => api::VolumeState::Attached,
         (Lifecycle::Live, Attachment::Fenced { .. }) => api::VolumeState::Fenced,
-    };
+    }
+}
+
+fn segment(segment: &metadata::Segment) -> api::Segment {
+    api::Segment {
+        node: segment.node.clone().unwrap_or_default(),
+        zone: segment.zone.clone().unwrap_or_default(),
+    }
+}
+
+/// `failed` is what the attached node last reported.
+pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volume {
+    let attached = volume.user();
     let (fenced, sealed_by) = match volume.attachment {
         Attachment::Fenced { from, sealed } => (Some(from), sealed),
         _ => (None, None),
     };
     let sealed_at = sealed_by.and_then(|replica| volume.replicas.get(&replica));
     let key = state.keys.get(&volume.volume);
-    let segment = |segment: &metadata::Segment| api::Segment {
-        node: segment.node.clone().unwrap_or_default(),
-        zone: segment.zone.clone().unwrap_or_default(),
-    };
     api::Volume {
         volume_id: volume.volume.to_string(),
         name: volume.name.clone(),
@@ -98,35 +129,10 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
         repl: volume.repl,
         priority_io: volume.class.map(|class| class.to_string()).unwrap_or_default(),
         fs_type: volume.fs_type.map(|fs_type| fs_type.to_string()).unwrap_or_default(),
-        state: shown.into(),
+        state: volume_state(volume).into(),
         epoch: volume.epoch.0,
         isr_version: volume.isr_version.0,
-        replicas: volume
-            .replicas
-            .values()
-            .map(|replica| api::Replica {
-                replica_id: replica.replica.to_string(),
-                node: replica.node.0,
-                node_name: node_name(state, replica.node),
-                incarnation: replica.incarnation.to_string(),
-                in_sync: volume.isr.contains(&replica.replica),
-                state: match replica.state {
-                    ReplicaState::Creating => api::ReplicaState::Creating,
-                    ReplicaState::Ready => api::ReplicaState::Ready,
-                    ReplicaState::Failed => api::ReplicaState::Failed,
-                    ReplicaState::Deleting => api::ReplicaState::Deleting,
-                }
-                .into(),
-                status: replica_status(state, volume, replica).into(),
-                disk_is_out: replica.state == ReplicaState::Ready
-                    && state.is_unavailable(replica)
-                    && !state.is_down(replica.node),
-                leaving: replica.leaving,
-                pool_id: replica.pool.to_string(),
-                control_address: control_address(state, replica.node),
-                former_member: volume.former_members().any(|former| former == replica),
-            })
-            .collect(),
+        replicas: volume.replicas.values().map(|record| replica(state, volume, record)).collect(),
         attached_node: attached.unwrap_or_default().0,
         attached_node_name: attached.map(|node| node_name(state, node)).unwrap_or_default(),
         degraded: degraded(state, volume),
@@ -188,15 +194,16 @@ pub(crate) fn volume(state: &State, volume: &Volume, failed: bool) -> api::Volum
 }
 
 pub(crate) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
-    let replicas = state.volumes.get(&snapshot.volume).map(|volume| &volume.replicas);
-    let ready = |id| replicas?.get(id).filter(|replica| replica.state == ReplicaState::Ready);
+    let volume = state.volumes.get(&snapshot.volume);
+    let replicas = snapshot.replicas.iter().filter_map(|id| volume?.replicas.get(id));
+    let ready = replicas.filter(|replica| replica.state == ReplicaState::Ready);
     api::Snapshot {
         snapshot_id: snapshot.snapshot.to_string(),
         name: snapshot.name.clone(),
         claim: snapshot.claim.clone(),
         group_id: snapshot.group.as_ref().map(|group| group.id.to_string()).unwrap_or_default(),
         group_name: snapshot.group.as_ref().map(|group| group.name.clone()).unwrap_or_default(),
-        degraded: state.volumes.get(&snapshot.volume).is_some_and(|volume| degraded(state, volume)),
+        degraded: volume.is_some_and(|volume| degraded(state, volume)),
         lost_blocks: lost_in_snapshot(state, snapshot),
         volume_id: snapshot.volume.to_string(),
         size_bytes: snapshot.size,
@@ -204,12 +211,7 @@ pub(crate) fn snapshot(state: &State, snapshot: &Snapshot) -> api::Snapshot {
         created_unix_ms: snapshot.created_unix_ms,
         sequence: snapshot.sequence,
         ready: snapshot.state == SnapshotState::Ready,
-        nodes: snapshot
-            .replicas
-            .iter()
-            .filter_map(ready)
-            .map(|replica| node_name(state, replica.node))
-            .collect(),
+        nodes: ready.map(|replica| node_name(state, replica.node)).collect(),
         fs_type: snapshot.fs_type.map(|fs_type| fs_type.to_string()).unwrap_or_default(),
     }
 }
@@ -288,32 +290,44 @@ pub(crate) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) 
 
 /// The replicas of an attachment as its engine sees them.
 pub(crate) fn progress(status: &engine::Status) -> Vec<api::ReplicaProgress> {
-    let member = |member: &engine::MemberStatus| api::ReplicaProgress {
+    status.members.iter().map(replica_progress).collect()
+}
+
+fn replica_progress(member: &engine::MemberStatus) -> api::ReplicaProgress {
+    api::ReplicaProgress {
         replica_id: member.replica.to_string(),
         node: member.node.0,
         role: replica_role(member).into(),
         resync_total_bytes: member.progress.total,
         resync_compared_bytes: member.progress.compared,
         resync_copied_bytes: member.progress.copied,
-    };
-    status.members.iter().map(member).collect()
+    }
 }
 
-/// The long-running jobs of the engine of `volume`.
+/// The resyncs and the scrub that the engine of `volume` is running.
 pub(crate) fn tasks(volume: VolumeId, status: &engine::Status) -> Vec<api::Task> {
-    let task = |kind: api::TaskKind, node, done_bytes, total_bytes| api::Task {
-        volume_id: volume.to_string(),
-        kind: kind.into(),
-        node,
-        done_bytes,
-        total_bytes,
-    };
-    let behind =
-        status.members.iter().filter(|member| replica_role(member) == api::ReplicaRole::Resyncing);
-    let resyncs = behind
-        .map(|m| task(api::TaskKind::Resync, m.node.0, m.progress.compared, m.progress.total));
-    let scrub = status.compared.map(|done| task(api::TaskKind::Scrub, 0, done, status.size));
-    resyncs.chain(scrub).collect()
+    let mut tasks = Vec::new();
+    for member in &status.members {
+        if replica_role(member) == api::ReplicaRole::Resyncing {
+            tasks.push(api::Task {
+                volume_id: volume.to_string(),
+                kind: api::TaskKind::Resync.into(),
+                node: member.node.0,
+                done_bytes: member.progress.compared,
+                total_bytes: member.progress.total,
+            });
+        }
+    }
+    if let Some(compared) = status.compared {
+        tasks.push(api::Task {
+            volume_id: volume.to_string(),
+            kind: api::TaskKind::Scrub.into(),
+            node: 0,
+            done_bytes: compared,
+            total_bytes: status.size,
+        });
+    }
+    tasks
 }
 
 pub(crate) fn lost_blocks(state: &State, run: &types::LostBlocks) -> api::LostBlocks {

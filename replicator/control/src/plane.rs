@@ -83,7 +83,8 @@ impl ControlPlane {
     /// nor deliver a Raft message (R32, R34).
     ///
     /// # Errors
-    /// [`RunError`], if this node must not run with these pools or at this address.
+    /// This node must not run with these pools or at this address. After [`RunError::Duplicate`] the host
+    /// must not exit; see [`Duplicate::stay_refused`].
     pub async fn start(parts: Parts) -> Result<Self, RunError> {
         let handles = create_parts(&parts).await?;
         check_start(&handles).await?;
@@ -138,7 +139,8 @@ impl ControlPlane {
     /// `drain_servers` is awaited when no further calls are wanted.
     ///
     /// # Errors
-    /// [`RunError`].
+    /// The node must not go on, and has not shut down cleanly. After [`RunError::Duplicate`] the host must
+    /// not exit; see [`Duplicate::stay_refused`].
     pub async fn run(
         mut self,
         stop: impl Future<Output = ()>,
@@ -250,7 +252,7 @@ async fn failure(handles: &Handles, tasks: &mut JoinSet<()>) -> RunError {
         biased;
         message = panicked(tasks) => RunError::Panicked(message),
         duplicate = handles.identities.refused() => duplicate.into(),
-        wrong_disk = pools::guard(&handles.pools) => wrong_disk.into(),
+        wrong_disk = pools::close_wrong_pools(&handles.pools) => wrong_disk.into(),
         error = pools::never_had_pool(&handles.pools) => RunError::NoPool(error),
         reason = handles.node.meta.stopped() => {
             RunError::MetaEnded(reason.as_deref().unwrap_or("it ended").to_owned())

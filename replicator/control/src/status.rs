@@ -1,4 +1,4 @@
-//! The one place where failures become gRPC statuses.
+//! Converts the failures that several parts share to gRPC statuses.
 
 use client::{LEADER_ADDRESS, LEADER_ID};
 use data::DataError;
@@ -137,16 +137,18 @@ const fn error_code(refused: &Refused) -> ErrorCode {
 /// known.
 #[must_use]
 pub fn not_leader(state: &State, here: NodeId, leader: Option<NodeId>) -> Status {
-    let unavailable =
-        || Status::unavailable(ErrorCode::NoQuorum.tag("the cluster has no metadata leader now"));
-    let Some(leader) = leader.filter(|leader| *leader != here) else { return unavailable() };
-    let Some(node) = state.nodes.get(&leader) else { return unavailable() };
-    let Ok(address) = node.control_address.parse() else { return unavailable() };
+    let Some(leader) = leader.filter(|leader| *leader != here) else { return no_leader() };
+    let Some(node) = state.nodes.get(&leader) else { return no_leader() };
+    let Ok(address) = node.control_address.parse() else { return no_leader() };
     let mut status =
         Status::failed_precondition(format!("node {here} is not the leader, node {leader} is"));
     status.metadata_mut().insert(LEADER_ID, leader.0.into());
     status.metadata_mut().insert(LEADER_ADDRESS, address);
     status
+}
+
+fn no_leader() -> Status {
+    Status::unavailable(ErrorCode::NoQuorum.tag("the cluster has no metadata leader now"))
 }
 
 /// The status for a failed local proposal or read.

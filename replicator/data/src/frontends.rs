@@ -37,6 +37,10 @@ enum Kind {
 }
 
 impl Entry {
+    fn is_server_of(&self, volume: VolumeId) -> bool {
+        self.volume == volume && matches!(self.kind, Kind::Server { .. })
+    }
+
     fn serves_kernel_device_of(&self, volume: VolumeId) -> bool {
         self.volume == volume && matches!(self.kind, Kind::Server { kernel_device: Some(_), .. })
     }
@@ -165,9 +169,7 @@ impl Frontends {
         socket: Option<OwnedFd>,
     ) {
         let Ok(volume) = volumes.device_info(id) else { return };
-        let serves =
-            |entry: &&Entry| entry.volume == id && matches!(entry.kind, Kind::Server { .. });
-        if self.entries.values().filter(serves).count() >= MAX_NBD_CLIENTS {
+        if self.entries.values().filter(|entry| entry.is_server_of(id)).count() >= MAX_NBD_CLIENTS {
             warn!(volume = %id, "too many NBD clients; one was refused");
             return;
         }
@@ -195,6 +197,7 @@ impl Frontends {
             Kind::Server { frontend, kernel_device } => {
                 let (ring, work) = cx.ring_and_work();
                 let mut device = Device::new(volumes, volume, now, work);
+                // The thread spins only for NBD clients in user space (see `linger.rs`).
                 let before = kernel_device.is_none().then(|| frontend.in_flight());
                 let status = frontend.on_completion(completion, ring, &mut device);
                 let throttled = device.throttle_deadline();
@@ -329,6 +332,7 @@ impl Frontends {
                 frontend.stop(cx.ring());
                 cx.alarm().set(frontend.deadline());
             }
+            // During the backoff no `accept` is in the ring, so no completion would remove the listener.
             Kind::NbdListener { retry: Some(_), .. } => self.remove(cx, owner),
             Kind::NbdListener { stopping, .. } => {
                 *stopping = true;

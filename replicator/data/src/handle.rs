@@ -22,8 +22,11 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, WeakUnboundedSender}
 use types::{InSync, PoolId, SnapshotId, VolumeId};
 use wire::{Hello, SealInfo};
 
-/// Sends commands to the data threads; cheap to clone. Calls return [`DataError::Ended`] once their
-/// thread has exited.
+/// Sends commands to the data threads; cheap to clone.
+///
+/// Every call returns [`DataError::Ended`] once its thread has exited. A call that needs the volume's engine
+/// returns [`DataError::NotAttached`], and has no effect, if this node has none. A method lists only its
+/// other errors.
 #[derive(Clone, Debug)]
 pub struct DataHandle(Arc<Shared>);
 
@@ -69,7 +72,7 @@ impl Responder {
 /// Starts the first thread, without a pool. Engines of other nodes connect to `listener`.
 ///
 /// # Errors
-/// The ring or the listener could not be set up.
+/// [`PoolError::Setup`] if the thread, its ring or the listener could not be set up.
 pub fn start(
     config: DataConfig,
     listener: TcpListener,
@@ -252,9 +255,6 @@ impl DataHandle {
     }
 
     /// Notifies the engine that `Activate` was committed with this ISR, so I/O may start.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn activate(&self, volume: VolumeId, view: IsrView) -> Result<(), DataError> {
         self.call(volume, |answer| Command::Activate { volume, view, answer }).await
     }
@@ -272,17 +272,12 @@ impl DataHandle {
     /// See [`engine::Input::LeaseLength`].
     pub fn set_lease_length(&self, volume: VolumeId, length: core::time::Duration) {
         let input = engine::Input::LeaseLength(length);
-        self.home(volume).send(Command::Notify {
-            volume,
-            input,
-            answer: tokio::sync::oneshot::channel().0,
-        });
+        // The caller does not wait for the answer.
+        let (answer, _) = tokio::sync::oneshot::channel();
+        self.home(volume).send(Command::Notify { volume, input, answer });
     }
 
     /// Notifies the engine and the front-ends that the volume now has `size` bytes (R25).
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn resize_engine(&self, volume: VolumeId, size: u64) -> Result<(), DataError> {
         self.call(volume, |answer| Command::Resize { volume, size, answer }).await
     }
@@ -290,9 +285,6 @@ impl DataHandle {
     /// Flushes, closes the era and the replicas (R20), and removes the engine, even one that has
     /// failed. Returns true if every replica in the ISR was closed cleanly. The front-ends must be
     /// detached first.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn stop_engine(&self, volume: VolumeId) -> Result<bool, DataError> {
         self.call(volume, |answer| Command::StopEngine { volume, answer }).await
     }
@@ -304,9 +296,6 @@ impl DataHandle {
 
     /// Serves a FUSE session with one file called `name` on `fd`, a mounted `/dev/fuse`. An
     /// unexpected end is reported as [`DataEvent::LinkDead`].
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Descriptor`].
     pub async fn attach_fuse(
         &self,
         volume: VolumeId,
@@ -319,7 +308,7 @@ impl DataHandle {
     /// Serves NBD clients of `listener`.
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Descriptor`].
+    /// [`DataError::Descriptor`] if the ring cannot use `listener`, which is then closed.
     pub async fn attach_nbd(
         &self,
         volume: VolumeId,
@@ -332,7 +321,7 @@ impl DataHandle {
     /// [`DataEvent::LinkDead`].
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Descriptor`].
+    /// [`DataError::Descriptor`] if the ring cannot use `socket`, which is then closed.
     pub async fn attach_kernel_nbd(
         &self,
         volume: VolumeId,
@@ -342,9 +331,6 @@ impl DataHandle {
     }
 
     /// Serves the queue of a ublk device. An unexpected end is reported as [`DataEvent::LinkDead`].
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn attach_ublk(
         &self,
         volume: VolumeId,
@@ -355,17 +341,11 @@ impl DataHandle {
 
     /// Announces that the volume's kernel device is about to be removed, so the end of its
     /// connections is not reported as [`DataEvent::LinkDead`].
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn expect_end(&self, volume: VolumeId) -> Result<(), DataError> {
         self.call(volume, |answer| Command::ExpectEnd { volume, answer }).await
     }
 
     /// Keeps `log` current from now on. The volume must not have a front-end yet.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`] or [`DataError::Ended`].
     pub async fn log_write_back(
         &self,
         volume: VolumeId,
@@ -375,9 +355,6 @@ impl DataHandle {
     }
 
     /// Stops all front-ends of the volume and returns when they are gone.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn detach_frontends(&self, volume: VolumeId) -> Result<(), DataError> {
         self.call(volume, |answer| Command::DetachFrontends { volume, answer }).await
     }
@@ -390,7 +367,9 @@ impl DataHandle {
     /// Checks, compares and repairs these bytes of all in-sync replicas and their snapshots, online.
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Comparison`], [`DataError::ComparisonFailed`].
+    /// [`DataError::ComparisonFailed`] names the node of a replica that dropped out. [`DataError::Comparison`]
+    /// means that the comparison could not start, or was aborted for another reason. In both cases, the
+    /// blocks that were repaired so far stay repaired.
     pub async fn compare(
         &self,
         volume: VolumeId,
@@ -400,9 +379,6 @@ impl DataHandle {
     }
 
     /// Has the region with this index checked soon, which ends in a [`DataEvent::Checked`].
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn recheck(&self, volume: VolumeId, region: u32) -> Result<(), DataError> {
         self.call(volume, |answer| Command::Notify {
             volume,
@@ -413,9 +389,6 @@ impl DataHandle {
     }
 
     /// Marks the block at byte `offset` as lost, or accepts its loss. Like a write, this needs a flush.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn lost(
         &self,
         volume: VolumeId,
@@ -430,7 +403,8 @@ impl DataHandle {
     /// waits at each for [`Self::leave_barrier`].
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Snapshot`].
+    /// [`DataError::Snapshot`] if the snapshot was aborted. Some replicas may have the snapshot, which must
+    /// not be committed.
     pub async fn snapshot(
         &self,
         volume: VolumeId,
@@ -442,9 +416,6 @@ impl DataHandle {
     }
 
     /// Lets a member of a group pass a barrier, or aborts it with a reason.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn leave_barrier(
         &self,
         volume: VolumeId,
@@ -461,16 +432,14 @@ impl DataHandle {
     /// Durably reverts a volume that is active on this node, but has no device.
     ///
     /// # Errors
-    /// [`DataError::NotAttached`], [`DataError::Revert`].
+    /// [`DataError::Revert`] if the revert was aborted. If the replicas had already been asked, some of them
+    /// may have reverted, and the engine has failed too.
     pub async fn revert(&self, volume: VolumeId, snapshot: SnapshotId) -> Result<(), DataError> {
         self.call(volume, |answer| Command::Revert { volume, snapshot, answer }).await
     }
 
     /// Submits a block request to a volume that is active on this node. It bypasses the volume's
     /// I/O limits, so the caller must bound its requests in flight.
-    ///
-    /// # Errors
-    /// [`DataError::NotAttached`].
     pub async fn io(
         &self,
         volume: VolumeId,
@@ -492,6 +461,10 @@ impl DataHandle {
             thread.send(Command::Shutdown);
         }
         let running = std::mem::take(&mut self.lock().running);
-        running.into_iter().filter_map(|thread| thread.join().err()).count() == 0
+        let mut is_clean = true;
+        for thread in running {
+            is_clean &= thread.join().is_ok();
+        }
+        is_clean
     }
 }

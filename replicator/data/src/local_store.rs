@@ -28,6 +28,22 @@ struct DiskIo {
     read_len: Option<u64>,
 }
 
+impl DiskIo {
+    #[inline]
+    fn result_of(self, completion: Completion) -> IoResult {
+        match (self.read_len, completion.buf) {
+            (Some(len), Some(buf)) => IoResult::Read(match completion.result {
+                Ok(bytes) if u64::from(bytes) == len => Ok(buf.freeze()),
+                // A short read means that the pool's device has shrunk.
+                Ok(_) => Err(EIO),
+                Err(errno) => Err(errno),
+            }),
+            (Some(_), None) => IoResult::Read(Err(EIO)),
+            (None, _) => IoResult::Done(completion.result.map(|_| ())),
+        }
+    }
+}
+
 /// An output of the store that the caller must deliver to the client of a session.
 pub(crate) enum SessionOutput {
     Reply { session: SessionId, seq: u64, reply: Reply },
@@ -107,6 +123,7 @@ impl LocalStore {
         Some(pool.id)
     }
 
+    /// Starts to serve the reopened pool, once no operation on its predecessor is in the ring.
     fn resume(&mut self, cx: &mut Context) {
         if self.pool.is_none() && self.in_flight.iter().all(Option::is_none) {
             self.pool = self.next.take();
@@ -141,12 +158,8 @@ impl LocalStore {
                 self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync: durable });
             }
             Output::Sync { id } => {
-                self.submit(
-                    cx,
-                    id,
-                    Operation::Flush,
-                    Op::Sync { fd: self.pool.as_ref()?.file.fd() },
-                );
+                let fd = self.pool.as_ref()?.file.fd();
+                self.submit(cx, id, Operation::Flush, Op::Sync { fd });
             }
             Output::Zero { id, .. } if !self.pool.as_ref()?.file.may_zero_range() => {
                 cx.queue(Work::Store(Input::Io { id, result: IoResult::Done(Err(EOPNOTSUPP)) }));
@@ -184,20 +197,12 @@ impl LocalStore {
     pub(crate) fn completed(&mut self, cx: &mut Context, completion: Completion) {
         let slot = completion.token.op as usize;
         let Some(io) = self.in_flight.get_mut(slot).and_then(Option::take) else { return };
-        let result = match (io.read_len, completion.buf) {
-            (Some(len), Some(buf)) => IoResult::Read(match completion.result {
-                Ok(bytes) if u64::from(bytes) == len => Ok(buf.freeze()),
-                // A short read means that the pool's device has shrunk.
-                Ok(_) => Err(EIO),
-                Err(errno) => Err(errno),
-            }),
-            (Some(_), None) => IoResult::Read(Err(EIO)),
-            (None, _) => IoResult::Done(completion.result.map(|_| ())),
-        };
+        let result = io.result_of(completion);
         // A disk that does not support zeroing a range is not counted as failing.
         let succeeded =
             matches!(result, IoResult::Read(Ok(_)) | IoResult::Done(Ok(()) | Err(EOPNOTSUPP)));
         self.meter.end(cx.now(), io.id.0, succeeded);
+        // The store that asked for this operation has been dropped.
         if self.pool.is_none() {
             return self.resume(cx);
         }

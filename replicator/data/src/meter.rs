@@ -93,18 +93,24 @@ impl From<&BlockOp> for Operation {
     }
 }
 
+#[derive(Debug)]
+struct InFlight {
+    operation: Operation,
+    begun: Instant,
+}
+
 /// Counts the requests to one volume or disk. Requests in flight must have distinct ids.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
     /// Peers cannot choose the ids, so a fast hash is safe.
-    in_flight: HashMap<u64, (Operation, Instant), foldhash::fast::FixedState>,
+    in_flight: HashMap<u64, InFlight, foldhash::fast::FixedState>,
     ended: IoStatistics,
     trend: Trend,
 }
 
 impl Meter {
     pub(crate) fn begin(&mut self, now: Instant, id: u64, operation: Operation) {
-        self.in_flight.insert(id, (operation, now));
+        self.in_flight.insert(id, InFlight { operation, begun: now });
     }
 
     /// Whether a request is in flight.
@@ -113,7 +119,7 @@ impl Meter {
     }
 
     pub(crate) fn end(&mut self, now: Instant, id: u64, succeeded: bool) {
-        let Some((operation, begun)) = self.in_flight.remove(&id) else { return };
+        let Some(InFlight { operation, begun }) = self.in_flight.remove(&id) else { return };
         let (counts, bytes) = match operation {
             Operation::Read(bytes) => (&mut self.ended.read, bytes),
             Operation::Write(bytes) => (&mut self.ended.write, bytes),
@@ -134,7 +140,7 @@ impl Meter {
     }
 
     pub(crate) fn read(&self, now: Instant) -> IoStatistics {
-        let oldest = self.in_flight.values().map(|(_, begun)| now.since(*begun)).max();
+        let oldest = self.in_flight.values().map(|request| now.since(request.begun)).max();
         let in_flight = self.in_flight.len() as u64;
         let latency = self.trend.read(now);
         IoStatistics { in_flight, oldest: oldest.unwrap_or_default(), latency, ..self.ended }

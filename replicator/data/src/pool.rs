@@ -71,6 +71,17 @@ pub enum PoolError {
     Ended,
 }
 
+impl PoolError {
+    /// For `map_err`: the operating system has refused the resource called `what`.
+    pub(crate) fn setup(what: &'static str) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::Setup { what, source }
+    }
+
+    fn open(path: &Path, source: OpenError) -> Self {
+        Self::Open { path: path.into(), source }
+    }
+}
+
 /// Synchronous access for formatting and recovery.
 #[derive(Debug)]
 pub struct Disk<'a>(pub &'a PoolFile);
@@ -132,7 +143,8 @@ fn wait_for_lock(
 /// Formats the device or file `path` as a pool.
 ///
 /// # Errors
-/// In use, not blank (unless `force`), too small, or an I/O error.
+/// The device is unchanged if it is in use, too small, or not blank (which `force` overrides). After an I/O
+/// error it may be partly formatted.
 pub fn init_pool(
     path: &Path,
     cluster: ClusterId,
@@ -143,8 +155,7 @@ pub fn init_pool(
     let secret = store::MarkerSecret(uuid::Uuid::new_v4().into_bytes());
     let options =
         FormatOptions { cluster, pool, secret, extent_size: store::DEFAULT_EXTENT_SIZE, force };
-    store::format(&mut Disk(&file), &options)
-        .map_err(|source| PoolError::Open { path: path.into(), source })
+    store::format(&mut Disk(&file), &options).map_err(|source| PoolError::open(path, source))
 }
 
 /// Returns the id of the pool on the device or file `path`, or `None` if it holds no pool.
@@ -165,16 +176,17 @@ pub fn pool_id(path: &Path, cluster: ClusterId) -> Result<PoolId, PoolError> {
         Ok((found, _)) => OpenError::OtherCluster { found, expected: cluster },
         Err(source) => source,
     };
-    Err(PoolError::Open { path: path.into(), source })
+    Err(PoolError::open(path, source))
 }
 
 fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
-    let error = |source| PoolError::Open { path: path.into(), source };
     match store::identify(&mut Disk(file)) {
         Ok((found, pool)) if found == cluster => Ok(Some(pool)),
-        Ok((found, _)) => Err(error(OpenError::OtherCluster { found, expected: cluster })),
+        Ok((found, _)) => {
+            Err(PoolError::open(path, OpenError::OtherCluster { found, expected: cluster }))
+        }
         Err(OpenError::Blank | OpenError::Foreign { .. }) => Ok(None),
-        Err(source) => Err(error(source)),
+        Err(source) => Err(PoolError::open(path, source)),
     }
 }
 
@@ -182,7 +194,7 @@ fn identify(file: &PoolFile, path: &Path, cluster: ClusterId) -> Result<Option<P
 /// data is unreachable. Returns `None` if `path` holds no pool, or has been reused.
 ///
 /// # Errors
-/// As [`existing_pool`].
+/// The device is unchanged after the errors of [`existing_pool`]. After an I/O error it may be partly wiped.
 pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, PoolError> {
     let file = lock_after_predecessor(path)?;
     let pool = match identify(&file, path, cluster) {
@@ -192,8 +204,7 @@ pub fn wipe_pool(path: &Path, cluster: ClusterId) -> Result<Option<PoolId>, Pool
         }
         Err(error) => return Err(error),
     };
-    store::wipe(&mut Disk(&file))
-        .map_err(|source| PoolError::Open { path: path.into(), source })?;
+    store::wipe(&mut Disk(&file)).map_err(|source| PoolError::open(path, source))?;
     Ok(Some(pool))
 }
 
@@ -224,6 +235,33 @@ pub async fn retry_while_in_use<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
+/// Locks the pool at `path` and recovers its store.
+fn recover(
+    path: &Path,
+    cluster: ClusterId,
+    expected_pool: Option<PoolId>,
+    boot: BootId,
+) -> Result<(PoolFile, Box<store::Store>), PoolError> {
+    let file = lock_after_predecessor(path)?;
+    let options = OpenOptions {
+        cluster,
+        expected_pool,
+        boot,
+        preallocated: file.is_preallocated(),
+        checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
+    };
+    let store =
+        store::open(&mut Disk(&file), &options).map_err(|source| PoolError::open(path, source))?;
+    let bytes: u64 = store.unverified().iter().map(|(_, bytes)| bytes).sum();
+    if bytes > 0 {
+        tracing::info!(
+            bytes,
+            "data near recent writes have no trusted checksums until an engine has checked them"
+        );
+    }
+    Ok((file, Box::new(store)))
+}
+
 /// A locked and recovered pool, ready for the data thread.
 #[derive(Debug)]
 pub struct OpenPool {
@@ -238,7 +276,9 @@ impl OpenPool {
     /// Opens and recovers the pool at `path` under the boot id `boot`. Blocks.
     ///
     /// # Errors
-    /// The device is missing, in use or failing, or is not the expected pool of `cluster` (R11).
+    /// [`PoolError::Device`] if the device is missing or in use, and [`PoolError::Open`] if it fails or is
+    /// not the expected pool of `cluster` (R11). Unless the device was in use, the boot file has been removed,
+    /// so the pool counts as rebooted (R9).
     pub fn open(
         path: &Path,
         cluster: ClusterId,
@@ -246,27 +286,10 @@ impl OpenPool {
         boot: BootId,
         boot_file: BootFile,
     ) -> Result<Self, PoolError> {
-        let opened = lock_after_predecessor(path).and_then(|file| {
-            let options = OpenOptions {
-                cluster,
-                expected_pool,
-                boot,
-                preallocated: file.is_preallocated(),
-                checksum_cache: store::DEFAULT_CHECKSUM_CACHE,
-            };
-            let store = store::open(&mut Disk(&file), &options)
-                .map_err(|source| PoolError::Open { path: path.into(), source })?;
-            let bytes: u64 = store.unverified().iter().map(|(_, bytes)| bytes).sum();
-            if bytes > 0 {
-                tracing::info!(
-                    bytes,
-                    "data near recent writes have no trusted checksums until an engine has checked them"
-                );
-            }
-            Ok((file, Box::new(store)))
-        });
+        let opened = recover(path, cluster, expected_pool, boot);
         match &opened {
             Ok(_) => boot_file.store(boot),
+            // The pool was not touched, so it has lost no write.
             Err(PoolError::Device { source: HostError::InUse { .. }, .. }) => {}
             // A disk that failed or was unplugged may have lost its cache.
             Err(_) => boot_file.remove(),

@@ -15,6 +15,9 @@ use tokio::sync::oneshot;
 
 /// Sends commands to one data thread; cheap to clone. The thread exits when the last handle is
 /// dropped.
+///
+/// Every call returns [`DataError::Ended`] once the thread has exited, and a query about the pool returns
+/// [`DataError::PoolClosed`] while no pool is served.
 #[derive(Clone, Debug)]
 pub struct PoolThread(Arc<Channel>);
 
@@ -55,15 +58,14 @@ impl PoolThread {
         directory: &Directory,
         events: UnboundedSender<DataEvent>,
     ) -> Result<(Self, JoinHandle<()>), PoolError> {
-        let setup = |source| PoolError::Setup { what: "data thread", source };
-        let address = listener.local_addr().map_err(setup)?;
+        let address = listener.local_addr().map_err(PoolError::setup("data thread"))?;
         let (commands, inbox) = mpsc::channel();
         let (ready, started) = mpsc::sync_channel(1);
         let shared = directory.clone();
         let join = std::thread::Builder::new()
             .name("data".into())
             .spawn(move || thread::main(config, listener, shared, inbox, events, &ready))
-            .map_err(setup)?;
+            .map_err(PoolError::setup("data thread"))?;
         let waker = WakeOnDrop(started.recv().map_err(|_| PoolError::Ended)??);
         let inbox = Inbox::Thread { commands, waker };
         Ok((Self(Arc::new(Channel { inbox, address, directory: directory.clone() })), join))
@@ -108,7 +110,9 @@ impl PoolThread {
     /// Creates, deletes or expands a replica. Idempotent.
     ///
     /// # Errors
-    /// [`DataError::Store`].
+    /// [`DataError::Store`] if the store has refused or failed the operation. After
+    /// [`DataError::PoolClosed`] the operation may or may not have taken effect, and can be repeated once the
+    /// pool is served again.
     pub async fn admin(&self, admin: Admin) -> Result<(), DataError> {
         self.call(|answer| Command::Admin { admin, answer }).await
     }
@@ -131,33 +135,21 @@ impl PoolThread {
     }
 
     /// The replicas in the pool.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn replicas(&self) -> Result<Vec<ReplicaInfo>, DataError> {
         self.call(|answer| Command::Replicas { answer }).await
     }
 
     /// See [`store::Store::suspects`].
-    ///
-    /// # Errors
-    /// [`DataError::PoolClosed`], [`DataError::Ended`].
     pub async fn suspects(&self) -> Result<Vec<(types::ReplicaId, u32)>, DataError> {
         self.call(|answer| Command::Suspects { answer }).await
     }
 
     /// See [`store::Store::unverified`].
-    ///
-    /// # Errors
-    /// [`DataError::PoolClosed`], [`DataError::Ended`].
     pub async fn unverified(&self) -> Result<Vec<(types::ReplicaId, u64)>, DataError> {
         self.call(|answer| Command::Unverified { answer }).await
     }
 
     /// Those of the replicas `ids` that are in the pool.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn replicas_among(
         &self,
         ids: Vec<types::ReplicaId>,
@@ -166,25 +158,16 @@ impl PoolThread {
     }
 
     /// The catalog of the pool; see [`store::Store::catalog`].
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn catalog(&self) -> Result<Vec<u8>, DataError> {
         self.call(|answer| Command::Catalog { answer }).await
     }
 
     /// Capacity and usage of the pool.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn pool(&self) -> Result<PoolStats, DataError> {
         self.call(|answer| Command::Pool { answer }).await
     }
 
     /// I/O statistics of the pool's disk and of every volume with an engine on this thread.
-    ///
-    /// # Errors
-    /// [`DataError::Ended`].
     pub async fn statistics(&self) -> Result<Statistics, DataError> {
         self.call(|answer| Command::Statistics { answer }).await
     }

@@ -94,7 +94,6 @@ impl Thread {
         commands: Receiver<Command>,
         events: UnboundedSender<DataEvent>,
     ) -> Result<Self, PoolError> {
-        let setup = |what| move |source| PoolError::Setup { what, source };
         if let Some(cpu) = config.cpu
             && let Err(error) = hostio::process::pin_to_cpu(cpu)
         {
@@ -102,10 +101,10 @@ impl Thread {
         }
         types::set_buffer_budget(config.buffers as usize);
         let budgets = Budgets::of(config.buffers);
-        let ring = Ring::new(RING_ENTRIES).map_err(setup("io_uring"))?;
-        let address = listener.local_addr().map_err(setup("data listener"))?;
-        let listener =
-            hostio::net::into_ring(OwnedFd::from(listener)).map_err(setup("data listener"))?;
+        let ring = Ring::new(RING_ENTRIES).map_err(PoolError::setup("io_uring"))?;
+        let address = listener.local_addr().map_err(PoolError::setup("data listener"))?;
+        let listener = hostio::net::into_ring(OwnedFd::from(listener))
+            .map_err(PoolError::setup("data listener"))?;
         let cx = Context::new(ring, events, address, directory);
         let access = Access::new(config.credentials, config.grants);
         let net = Connections::new(config.node, listener, access, budgets.peers);
@@ -137,6 +136,7 @@ impl Thread {
             self.fire_timers();
             self.process_work();
             self.flush();
+            // Flushing may have closed a connection, and so have queued work.
             if self.cx.has_work() {
                 continue;
             }

@@ -53,6 +53,13 @@ impl Window {
     }
 }
 
+/// A request during which the disk completed no other for [`STALL`].
+#[derive(Clone, Copy, Debug)]
+struct Stall {
+    ended: Instant,
+    took: Duration,
+}
+
 /// The history of one disk or volume. It needs no timer.
 #[derive(Debug, Default)]
 pub(crate) struct Trend {
@@ -62,8 +69,7 @@ pub(crate) struct Trend {
     recent: Option<Duration>,
     usual: Option<Duration>,
     slow_windows: u32,
-    /// The end and the duration of the last stalled request.
-    stall: Option<(Instant, Duration)>,
+    last_stall: Option<Stall>,
 }
 
 impl Trend {
@@ -77,7 +83,7 @@ impl Trend {
         window.busy += busy;
         self.last_completion = now;
         if busy >= STALL {
-            self.stall = Some((now, took));
+            self.last_stall = Some(Stall { ended: now, took });
         }
         if now.since(window.start) >= WINDOW {
             self.close_window(now);
@@ -99,12 +105,12 @@ impl Trend {
     }
 
     pub(crate) fn read(&self, now: Instant) -> Latency {
-        let stall = self.stall.filter(|(end, _)| now.since(*end) < STALL_SHOWN_FOR);
+        let stall = self.last_stall.filter(|stall| now.since(stall.ended) < STALL_SHOWN_FOR);
         Latency {
             recent: self.recent.filter(|_| now.since(self.window.start) < RECENT_FOR),
             usual: self.usual,
             is_slow: self.slow_windows == CONFIRMATIONS,
-            stall: stall.map(|(_, took)| took),
+            stall: stall.map(|stall| stall.took),
             silence: now.since(self.last_completion),
         }
     }

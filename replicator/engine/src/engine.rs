@@ -11,8 +11,7 @@
 
 use crate::api::{EngineConfig, Input, MemberRole, MemberStatus, Output, Status};
 use crate::core::{
-    Answer, Bus, Context, Core, Event, Job, LockOwner, Member, MemberState, Phase, Purpose,
-    Requester,
+    Answer, Bus, Context, Core, Event, Job, LockOwner, MemberState, Phase, Purpose, Requester,
 };
 use crate::foreground::{self, Foreground};
 use crate::jobs::check::{self, Checks};
@@ -205,7 +204,7 @@ impl Engine {
     #[must_use]
     pub fn next_timer(&self) -> Option<Instant> {
         let Parts { core, snapshotter, foreground, ticked, .. } = &self.parts;
-        let period = match core.phase() {
+        let period_ms = match core.phase() {
             Phase::New | Phase::Failed { .. } | Phase::Stopped => return None,
             Phase::Attaching | Phase::Stopping(_) => 20,
             Phase::Activating => 200,
@@ -216,7 +215,7 @@ impl Engine {
         };
         // Count from the last tick rather than the last input, so that a busy volume gets ticks
         // too.
-        Some(ticked.after(Duration::from_millis(period)))
+        Some(ticked.after(Duration::from_millis(period_ms)))
     }
 
     /// Whether the engine is serving I/O.
@@ -240,12 +239,35 @@ impl Engine {
     /// The current state and counters.
     #[must_use]
     pub fn status(&self) -> Status {
-        let Parts { core, foreground, resyncs, checks, .. } = &self.parts;
+        let Parts { core, foreground, checks, .. } = &self.parts;
         let failed = match core.phase() {
             Phase::Failed { reason, .. } => Some(reason.clone()),
             _ => None,
         };
-        let member = |(index, member): (usize, &Member)| MemberStatus {
+        let completed = foreground.completed();
+        Status {
+            epoch: core.config().epoch,
+            size: core.config().size,
+            active: core.is_active(),
+            failed,
+            members: (0..core.members().len()).map(|index| self.member_status(index)).collect(),
+            reads: completed.reads,
+            writes: completed.writes,
+            flushes: completed.flushes,
+            repaired: checks.repaired(),
+            unrepairable: checks.lost(),
+            scrub: checks.scrub.status(),
+            compared: checks.progress(),
+            waiting: foreground.waiting_for_space(),
+            pause: watchdog::pause(core),
+            io_timeout: core.io_timeout(),
+        }
+    }
+
+    fn member_status(&self, index: usize) -> MemberStatus {
+        let Parts { core, resyncs, .. } = &self.parts;
+        let member = core.member(index);
+        MemberStatus {
             replica: member.spec.replica,
             node: member.spec.node,
             role: match member.state {
@@ -257,24 +279,6 @@ impl Engine {
             progress: resyncs.progress(index),
             disconnect_reason: member.disconnect_reason,
             last_error: resyncs.last_error(index).to_owned(),
-        };
-        let (reads, writes, flushes) = foreground.done();
-        Status {
-            epoch: core.config().epoch,
-            size: core.config().size,
-            active: core.is_active(),
-            failed,
-            members: core.members().iter().enumerate().map(member).collect(),
-            reads,
-            writes,
-            flushes,
-            repaired: checks.repaired(),
-            unrepairable: checks.lost(),
-            scrub: checks.scrub.status(),
-            compared: checks.progress(),
-            waiting: foreground.waiting_for_space(),
-            pause: watchdog::pause(core),
-            io_timeout: core.io_timeout(),
         }
     }
 }
@@ -376,7 +380,7 @@ impl Bus for Parts {
             },
 
             Event::Damaged(bytes) => check::suspect(self, &bytes),
-            Event::Unreadable(bytes, seq) => check::unreadable(self, &bytes, seq),
+            Event::Unreadable { bytes, seq } => check::unreadable(self, &bytes, seq),
             Event::RepairEnded(seq) => foreground::retry_read(self, seq),
 
             Event::SnapshotBegins(before) => resync::rewind_for_snapshot(self, before),

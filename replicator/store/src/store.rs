@@ -119,7 +119,9 @@ pub struct Store {
 /// Opens the pool on `disk` and recovers its state.
 ///
 /// # Errors
-/// The device is damaged, or is not the pool that `options` describe; see [`OpenError`].
+/// A device that is not the pool that `options` describe, or whose metadata is corrupt, is refused before
+/// anything is written. After [`OpenError::Io`], recovery may have been interrupted as by a power cut, and
+/// can be repeated (R13).
 pub fn open(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Store, OpenError> {
     Ok(Store { pool: recovery::recover(disk, options)?, service: Service::default() })
 }

@@ -128,14 +128,11 @@ impl Identities {
             .nodes
             .get(&node)
             .and_then(|record| record.control_address.parse().ok());
-        let current = || {
-            let accepted = lock(&self.accepted).get(&node).copied();
-            accepted.filter(|entry| entry.recorded == recorded || Some(entry.address) == recorded)
-        };
-        let former = current().map(|entry| entry.address).or(recorded);
+        let former = self.last_accepted(node, recorded).map(|entry| entry.address).or(recorded);
         if let Some(former) = former.filter(|former| *former != address) {
             self.probe(node, address, former, PROBE_TIMEOUT).await?;
-            if let Some(entry) = current()
+            // Read again, because the node may have been heard from during the probe.
+            if let Some(entry) = self.last_accepted(node, recorded)
                 && entry.address != address
                 && entry.heard.elapsed() < SILENCE_TIMEOUT
             {
@@ -146,6 +143,12 @@ impl Identities {
         }
         lock(&self.accepted).insert(node, Accepted { address, heard: Instant::now(), recorded });
         Ok(())
+    }
+
+    /// The entry of `node`, unless its record has since changed to another address, `recorded`.
+    fn last_accepted(&self, node: NodeId, recorded: Option<SocketAddr>) -> Option<Accepted> {
+        let accepted = lock(&self.accepted).get(&node).copied();
+        accepted.filter(|entry| entry.recorded == recorded || Some(entry.address) == recorded)
     }
 
     /// Answers the claim of the process at `address` to be `node`.

@@ -7,6 +7,7 @@ use crate::node::Node;
 use crate::raft::MetaHandle;
 use client::api::{Notice, Tls, Validity};
 use client::ca_rotation::try_finish;
+use core::ops::Range;
 use core::time::Duration;
 use credentials::{Credentials, TlsIdentity, enrolment};
 use std::sync::Arc;
@@ -20,7 +21,7 @@ const WARNING_PERIODS: u32 = 4;
 /// The warning about the CA starts this many days before it expires.
 const CA_WARNING_DAYS: u64 = 90;
 
-/// Runs forever. Renews the certificate only where that is the daemon's job.
+/// Runs forever. Renews the certificate only where the daemon is responsible for that.
 pub(crate) async fn maintain(node: Arc<Node>) {
     let Some(credentials) = &node.credentials else { return };
     let checking = async {
@@ -97,14 +98,26 @@ pub(crate) fn describe(credentials: &Credentials) -> Option<Tls> {
     })
 }
 
-/// For GetStatistics: the validity of the certificate and of its CA.
-pub(crate) fn validities(credentials: &Credentials) -> Option<(Validity, Validity)> {
+/// When this node's certificate and its CA are valid.
+pub(crate) struct Validities {
+    pub(crate) certificate: Validity,
+    pub(crate) ca: Validity,
+}
+
+/// For GetStatistics.
+pub(crate) fn validities(credentials: &Credentials) -> Option<Validities> {
     let identity = credentials.current()?;
-    let both = [identity.validity(), identity.ca_validity()].map(|valid| Validity {
+    Some(Validities {
+        certificate: validity(identity.validity()),
+        ca: validity(identity.ca_validity()),
+    })
+}
+
+fn validity(valid: Range<SystemTime>) -> Validity {
+    Validity {
         not_before_unix_seconds: seconds(valid.start),
         not_after_unix_seconds: seconds(valid.end),
-    });
-    Some(both.into())
+    }
 }
 
 fn seconds(time: SystemTime) -> u64 {

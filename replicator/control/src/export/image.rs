@@ -1,6 +1,6 @@
 //! Streams a snapshot to a client as an image of its allocated regions, or as it is stored.
 
-use crate::export::snapshot_reader::SnapshotReader;
+use crate::export::snapshot_reader::{RegionData, RegionPage, SnapshotReader};
 use crate::node::Node;
 use client::api::export_response::Part;
 use client::api::{ExportResponse, ImageChunk, ImageEnd};
@@ -45,7 +45,7 @@ impl Export<'_> {
         let mut unlisted = Some(0);
         let mut data_bytes = 0;
         while let Some(first) = unlisted {
-            let (regions, next) = reader.regions(None, first).await?;
+            let RegionPage { regions, next } = reader.regions(None, first).await?;
             for offset in regions.into_iter().map(|region| u64::from(region) * REGION) {
                 let mut data = self.region(&mut reader, offset).await?;
                 if let Some(cipher) = &cipher {
@@ -62,7 +62,7 @@ impl Export<'_> {
     }
 
     async fn region(&self, reader: &mut SnapshotReader<'_>, offset: u64) -> Result<Buf, Status> {
-        let (data, unreadable) = reader.region(offset, &[]).await?;
+        let RegionData { data, unreadable } = reader.region(offset, &[]).await?;
         for at in unreadable {
             if !self.skip_unreadable {
                 return Err(Status::data_loss(format!(
@@ -104,7 +104,8 @@ pub(crate) async fn send_regions(
         // Each read in flight has a free place in `chunks`, so none waits for the client.
         let depth = if bandwidth_limit == 0 { chunks.capacity() } else { 0 };
         let later = &offsets[index + 1..];
-        let (data, unreadable) = reader.region(offset, &later[..depth.min(later.len())]).await?;
+        let RegionData { data, unreadable } =
+            reader.region(offset, &later[..depth.min(later.len())]).await?;
         if let Some(at) = unreadable.first()
             && !reader.can_ask_all()?
         {

@@ -26,6 +26,20 @@ const MAX_REPLY_TIMEOUT: Duration = Duration::from_secs(80);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 
+/// One page of a list of regions.
+pub(crate) struct RegionPage {
+    pub regions: Vec<u32>,
+    /// The region at which the next page starts; `None` on the last page.
+    pub next: Option<u32>,
+}
+
+/// The contents of one region.
+pub(crate) struct RegionData {
+    pub data: Buf,
+    /// The offsets in the snapshot of the blocks that are zeros in `data` because they are unreadable.
+    pub unreadable: Vec<u64>,
+}
+
 pub(crate) struct SnapshotReader<'n> {
     node: &'n Node,
     snapshot: SnapshotId,
@@ -55,35 +69,28 @@ impl<'n> SnapshotReader<'n> {
         })
     }
 
-    /// One page of the regions from `first` on that may differ from `base`, or else from zeros, and
-    /// the start of the next page.
+    /// One page of the regions from `first` on that may differ from `base`, or else from zeros.
     pub async fn regions(
         &mut self,
         base: Option<SnapshotId>,
         first: u32,
-    ) -> Result<(Vec<u32>, Option<u32>), Status> {
+    ) -> Result<RegionPage, Status> {
         let request = match base {
             Some(base) => Request::Changed { base, snapshot: self.snapshot, first },
             None => Request::Allocated { snapshot: Some(self.snapshot), first, count: u32::MAX },
         };
-        let accept = |reply| match reply {
-            Reply::Regions { regions, next } if next.is_none_or(|next| next > first) => {
-                Some((regions, next))
-            }
-            _ => None,
-        };
-        self.ask(&request, &[], accept).await
+        self.ask(&request, &[], |reply| as_page(reply, first)).await
     }
 
-    /// Reads the region at `offset`, and lists the blocks that are zeros in it because they are
-    /// unreadable. The replicas may have different bad blocks, so it may be put together from several.
+    /// Reads the region at `offset`. The replicas may have different bad blocks, so it may be put together
+    /// from several.
     ///
     /// The regions at the offsets `ahead` are requested too. The caller must ask for them next, and without
     /// waiting for anything else: a reply that stays in its socket looks like congestion to its sender.
-    pub async fn region(&mut self, offset: u64, ahead: &[u64]) -> Result<(Buf, Vec<u64>), Status> {
+    pub async fn region(&mut self, offset: u64, ahead: &[u64]) -> Result<RegionData, Status> {
         match self.read(offset, ahead, REGION as u32).await {
             Err(status) if status.code() == Code::DataLoss => {}
-            read => return Ok((read?, Vec::new())),
+            read => return Ok(RegionData { data: read?, unreadable: Vec::new() }),
         }
         let mut data = BufMut::zeroed(REGION as usize);
         let mut unreadable = Vec::new();
@@ -99,7 +106,7 @@ impl<'n> SnapshotReader<'n> {
             let lost = LostBlocks::at(Some(self.snapshot), &unreadable);
             record_loss(self.node, self.record()?.volume, 0..0, &lost).await;
         }
-        Ok((data.freeze(), unreadable))
+        Ok(RegionData { data: data.freeze(), unreadable })
     }
 
     /// Whether all in-sync replicas are up. Otherwise an unreadable block need not be lost.
@@ -112,20 +119,17 @@ impl<'n> SnapshotReader<'n> {
 
     /// Reads `len` bytes; DATA_LOSS if they are corrupt or unreadable on every replica that is up.
     async fn read(&mut self, offset: u64, ahead: &[u64], len: u32) -> Result<Buf, Status> {
-        let accept = |reply| match reply {
-            Reply::Data { data, crc }
-                if data.len() == len as usize && crc32c(data.as_slice()) == crc =>
-            {
-                Some(data)
-            }
-            _ => None,
-        };
         let snapshot = self.snapshot;
         let request = |offset| Request::ReadSnapshot { snapshot, offset, len };
         let ahead = Vec::from_iter(ahead.iter().copied().map(request));
-        self.ask(&request(offset), &ahead, accept).await
+        self.ask(&request(offset), &ahead, |reply| as_data(reply, len)).await
     }
 
+    /// Sends `request` to one replica after another, in rounds, until `accept` takes a reply.
+    ///
+    /// # Errors
+    /// DATA_LOSS if, in one round, every replica that is up reports a bad block. ABORTED if the snapshot was
+    /// deleted. UNAVAILABLE when the retries have run out.
     async fn ask<T>(
         &mut self,
         request: &Request,
@@ -221,5 +225,27 @@ impl<'n> SnapshotReader<'n> {
         let reply = session.request(request, ahead).await?;
         self.sessions.insert(replica.replica, session);
         Ok(reply)
+    }
+}
+
+/// The page in a reply to a listing from the region `first`. It must advance, or the listing would never end.
+fn as_page(reply: Reply, first: u32) -> Option<RegionPage> {
+    match reply {
+        Reply::Regions { regions, next } if next.is_none_or(|next| next > first) => {
+            Some(RegionPage { regions, next })
+        }
+        _ => None,
+    }
+}
+
+/// The data in a reply to a read of `len` bytes, if they are complete and match their checksum.
+fn as_data(reply: Reply, len: u32) -> Option<Buf> {
+    match reply {
+        Reply::Data { data, crc }
+            if data.len() == len as usize && crc32c(data.as_slice()) == crc =>
+        {
+            Some(data)
+        }
+        _ => None,
     }
 }

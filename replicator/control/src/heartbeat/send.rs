@@ -2,6 +2,7 @@
 
 use super::part::Heartbeat;
 use crate::clock::until_next;
+use crate::node::Node;
 use crate::reports::job_reports;
 use client::api::{HeartbeatRequest, HeartbeatResponse, SpaceVersion, VolumeSpace};
 use core::sync::atomic::Ordering;
@@ -12,8 +13,10 @@ use policy::jobs;
 use policy::liveness::HEARTBEAT_INTERVAL;
 use policy::usage::{Report, Reporter};
 use runtime::{Instant, sleep_until};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use types::PoolId;
+use store::PoolStats;
+use types::{PoolId, VolumeId};
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
 /// the node does not return; the next daemon usually starts within a few seconds.
@@ -28,31 +31,49 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 /// Measures the usage of the open pools, unless their totals and the state suggest no change.
 #[derive(Default)]
 struct Meter {
-    /// The free and the provisioned bytes of each pool, and whether the storage below it is full.
-    totals: Vec<(PoolId, u64, u64, bool)>,
-    /// The applied index and the time of the last measurement.
-    measured: Option<(u64, Instant)>,
+    last: Option<Measurement>,
+}
+
+/// The circumstances of a measurement.
+struct Measurement {
+    totals: Vec<PoolTotals>,
+    applied: u64,
+    at: Instant,
+}
+
+/// The figures of a pool that are known without listing its replicas.
+#[derive(PartialEq, Eq)]
+struct PoolTotals {
+    pool: PoolId,
+    free: u64,
+    provisioned: u64,
+    backing_full: bool,
+}
+
+impl PoolTotals {
+    const fn of(stats: &PoolStats) -> Self {
+        let PoolStats { pool, free, provisioned, backing_full, .. } = *stats;
+        Self { pool, free, provisioned, backing_full }
+    }
 }
 
 impl Meter {
+    /// `None` if the last measurement still holds.
     async fn measure(&mut self, heartbeat: &Heartbeat) -> Option<NodePools> {
         let node = &heartbeat.node;
         let threads = heartbeat.pools.threads().into_iter();
         let stats = threads.map(|thread| async move { Some((thread.pool().await.ok()?, thread)) });
         let open: Vec<_> = join_all(stats).await.into_iter().flatten().collect();
-        let totals: Vec<_> = open
-            .iter()
-            .map(|(stats, _)| (stats.pool, stats.free, stats.provisioned, stats.backing_full))
-            .collect();
+        let totals: Vec<_> = open.iter().map(|(stats, _)| PoolTotals::of(stats)).collect();
         let applied = node.meta.state().applied;
-        if totals == self.totals
-            && self
-                .measured
-                .is_some_and(|(index, at)| index == applied && at.elapsed() < MEASURE_INTERVAL)
+        if let Some(last) = &self.last
+            && last.totals == totals
+            && last.applied == applied
+            && last.at.elapsed() < MEASURE_INTERVAL
         {
             return None;
         }
-        *self = Self { totals, measured: Some((applied, Instant::now())) };
+        self.last = Some(Measurement { totals, applied, at: Instant::now() });
         let usage = open.into_iter().map(|(_, thread)| async move {
             // Asked together, so that the free space and the allocations are of one moment.
             let (stats, replicas) = tokio::try_join!(thread.pool(), thread.replicas()).ok()?;
@@ -66,7 +87,6 @@ impl Meter {
 pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
     let node = &heartbeat.node;
     let mut due = Instant::now();
-    // Log only when the result changes, not for every heartbeat.
     let mut delivered = None;
     let mut meter = Meter::default();
     let mut reporter = Reporter::default();
@@ -103,10 +123,7 @@ pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
             }
             if answer.space_version != space_version {
                 space_version = answer.space_version;
-                let entry =
-                    |space: &VolumeSpace| Some((space.volume_id.parse().ok()?, space.bytes));
-                let spaces = answer.volume_space.iter().filter_map(entry).collect();
-                heartbeat.reports.volume_spaces.set(spaces);
+                heartbeat.reports.volume_spaces.set(parse_spaces(&answer.volume_space));
             }
         }
         if leads {
@@ -116,20 +133,35 @@ pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
         if let Err(error) = &answer {
             heartbeat.identities.observe(error);
         }
-        match &answer {
-            Ok(answer) if answer.was_down => {
-                tracing::warn!(node = %node.config.node, "the leader had marked this node down; it is now up again");
-            }
-            Ok(_) if delivered != Some(true) => {
-                tracing::info!(node = %node.config.node, "heartbeats reach the leader");
-            }
-            Err(error) if delivered != Some(false) => {
-                tracing::warn!(node = %node.config.node, %error, "heartbeats do not reach the leader");
-            }
-            _ => {}
-        }
+        log_delivery(node, &answer, delivered);
         delivered = Some(answer.is_ok());
         heartbeat.reaches_leader.store(answer.is_ok(), Ordering::Relaxed);
+    }
+}
+
+/// Skips an entry whose id cannot be read.
+fn parse_spaces(spaces: &[VolumeSpace]) -> BTreeMap<VolumeId, u64> {
+    spaces.iter().filter_map(|space| Some((space.volume_id.parse().ok()?, space.bytes))).collect()
+}
+
+/// Logs only when the result changes, not for every heartbeat. `was_delivered` is the result of the previous
+/// heartbeat, if that was sent to another node.
+fn log_delivery(
+    node: &Node,
+    answer: &Result<HeartbeatResponse, client::Error>,
+    was_delivered: Option<bool>,
+) {
+    match answer {
+        Ok(answer) if answer.was_down => {
+            tracing::warn!(node = %node.config.node, "the leader had marked this node down; it is now up again");
+        }
+        Ok(_) if was_delivered != Some(true) => {
+            tracing::info!(node = %node.config.node, "heartbeats reach the leader");
+        }
+        Err(error) if was_delivered != Some(false) => {
+            tracing::warn!(node = %node.config.node, %error, "heartbeats do not reach the leader");
+        }
+        _ => {}
     }
 }
 

@@ -42,6 +42,13 @@ struct Outage {
     at: u64,
 }
 
+/// A step of a failover, the node that it concerns, and its time.
+struct TimedStep {
+    step: FailoverStep,
+    node: NodeId,
+    unix_ms: u64,
+}
+
 /// Follows the events, forever.
 pub(super) async fn run(leader: Arc<Leader>) {
     let node = &leader.node;
@@ -59,12 +66,12 @@ pub(super) async fn run(leader: Arc<Leader>) {
         let now = unix_ms();
         // For events applied before this daemon started, use the timestamp of the leader at that
         // time.
-        let known = event.index > begun;
-        let at = if known { now } else { event.unix_ms };
+        let is_live = event.index > begun;
+        let at = if is_live { now } else { event.unix_ms };
         if event.kind == EventKind::NodeDown
             && let Some(down) = event.node
         {
-            let silence = leader.heartbeats.silence(down).filter(|_| known);
+            let silence = leader.heartbeats.silence(down).filter(|_| is_live);
             let heard = silence.map(|silence| {
                 now.saturating_sub(u64::try_from(silence.as_millis()).unwrap_or(u64::MAX))
             });
@@ -77,26 +84,16 @@ pub(super) async fn run(leader: Arc<Leader>) {
             EventKind::Fenced => {
                 fences.insert(volume, Fence { epoch, from: about, at });
             }
-            EventKind::Sealed if known && node.meta.raft_status().leader == Some(here) => {
+            EventKind::Sealed if is_live && node.meta.raft_status().leader == Some(here) => {
                 let Some(fence) = fences.get(&volume).filter(|fence| fence.epoch == epoch) else {
                     continue;
                 };
-                let loss = outages.get(&fence.from);
-                let steps = [
-                    (FailoverStep::LastHeartbeat, fence.from, loss.and_then(|loss| loss.heard)),
-                    (FailoverStep::Down, fence.from, loss.map(|loss| loss.at)),
-                    (FailoverStep::Fenced, fence.from, Some(fence.at)),
-                    (FailoverStep::Sealed, about, Some(now)),
-                ];
-                let steps = steps.into_iter().filter_map(|(step, about, at)| {
-                    let at = at.filter(|at| *at != 0)?;
-                    Some((step, about, at))
-                });
-                runtime::spawn(note(Arc::clone(&recorder), volume, epoch, steps.collect()));
+                let steps = steps_until_seal(fence, outages.get(&fence.from), about, now);
+                runtime::spawn(note(Arc::clone(&recorder), volume, epoch, steps));
             }
             EventKind::Attached => {
                 if let Some(fence) = fences.remove(&volume)
-                    && known
+                    && is_live
                     && about == here
                     && about != fence.from
                 {
@@ -109,17 +106,39 @@ pub(super) async fn run(leader: Arc<Leader>) {
     }
 }
 
+/// The steps of a failover up to the seal on `sealed_on`. A step whose time is unknown is left out.
+fn steps_until_seal(
+    fence: &Fence,
+    outage: Option<&Outage>,
+    sealed_on: NodeId,
+    sealed_at: u64,
+) -> Vec<TimedStep> {
+    let node = fence.from;
+    let mut steps = Vec::new();
+    if let Some(outage) = outage {
+        if let Some(heard) = outage.heard {
+            steps.push(TimedStep { step: FailoverStep::LastHeartbeat, node, unix_ms: heard });
+        }
+        steps.push(TimedStep { step: FailoverStep::Down, node, unix_ms: outage.at });
+    }
+    steps.push(TimedStep { step: FailoverStep::Fenced, node, unix_ms: fence.at });
+    steps.push(TimedStep { step: FailoverStep::Sealed, node: sealed_on, unix_ms: sealed_at });
+    steps.retain(|step| step.unix_ms != 0);
+    steps
+}
+
 /// Records the remaining steps of a failover to this node, which attached the volume at `attached`.
 async fn follow(recorder: Arc<Recorder>, volume: VolumeId, fence: Epoch, attached: u64) {
     let here = recorder.leader.node.config.node;
-    let steps = vec![(FailoverStep::Attached, here, attached)];
+    let steps = vec![TimedStep { step: FailoverStep::Attached, node: here, unix_ms: attached }];
     note(Arc::clone(&recorder), volume, fence, steps).await;
     let deadline = Instant::now() + FIRST_WRITE_TIMEOUT;
     while Instant::now() < deadline {
         let turn = recorder.polls.acquire().await;
         let attachment = attach::describe(&recorder.leader.attacher, volume).await;
         if attachment.is_some_and(|attachment| attachment.writes > 0) {
-            let steps = vec![(FailoverStep::Written, here, unix_ms())];
+            let steps =
+                vec![TimedStep { step: FailoverStep::Written, node: here, unix_ms: unix_ms() }];
             drop(turn);
             return note(Arc::clone(&recorder), volume, fence, steps).await;
         }
@@ -127,15 +146,10 @@ async fn follow(recorder: Arc<Recorder>, volume: VolumeId, fence: Epoch, attache
     }
 }
 
-async fn note(
-    recorder: Arc<Recorder>,
-    volume: VolumeId,
-    epoch: Epoch,
-    steps: Vec<(FailoverStep, NodeId, u64)>,
-) {
+async fn note(recorder: Arc<Recorder>, volume: VolumeId, epoch: Epoch, steps: Vec<TimedStep>) {
     let _turn = recorder.proposals.acquire().await;
-    for (step, about, unix_ms) in steps {
-        let note = Command::RecordFailover { volume, epoch, node: about, step, unix_ms };
+    for TimedStep { step, node, unix_ms } in steps {
+        let note = Command::RecordFailover { volume, epoch, node, step, unix_ms };
         if let Err(error) = recorder.leader.node.proposer.propose(note, RECORD_TIMEOUT).await {
             tracing::warn!(%volume, ?step, %error, "cannot record a failover step");
         }

@@ -15,7 +15,7 @@ use crate::steps::{Ended, Pace, Steps};
 use core::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use hostio::watchdog::Pulse;
-use metadata::{ChangeError, Command, RaftStatus, State};
+use metadata::{Change, ChangeError, Command, RaftStatus, State};
 use policy::fence::{Action, Candidate, fence_instance};
 use policy::leader::{Key, Step};
 use policy::liveness::{HEARTBEAT_INTERVAL, QuorumHistory};
@@ -99,7 +99,7 @@ async fn lead(leader: &Arc<Leader>, term: u64, pulse: &Pulse) {
         for (key, step) in leader.heartbeats.steps(&state, leader.node.config.node) {
             let leader = Arc::clone(leader);
             let pace = pace(&step, &state);
-            steps.begin(key, pace, move || async move { take(&leader, step).await });
+            steps.begin(key, pace, move || async move { carry_out(&leader, step).await });
         }
     }
 }
@@ -132,7 +132,7 @@ fn pace(step: &Step, state: &State) -> Pace {
     }
 }
 
-async fn take(leader: &Leader, step: Step) -> Ended {
+async fn carry_out(leader: &Leader, step: Step) -> Ended {
     match step {
         Step::Register(info) => {
             // RegisterNode or NodeUp: the state may have moved on since the step was planned.
@@ -159,22 +159,26 @@ async fn take(leader: &Leader, step: Step) -> Ended {
             Some(proposal) => command(&leader.node, proposal).await,
             None => Ended::Done,
         },
-        Step::Membership(change) => match leader.node.meta.change_membership(change).await {
-            Ok(_) => {
-                tracing::info!(?change, "the Raft membership changed");
-                Ended::Done
-            }
-            Err(ChangeError::NotCaughtUp { node: learner, .. }) => {
-                leader.heartbeats.lags(learner);
-                Ended::Again
-            }
-            Err(ChangeError::IsLeader(_)) => {
-                transfer_leadership(&leader.node).await;
-                Ended::Again
-            }
-            // Another change is in progress.
-            Err(_) => Ended::Again,
-        },
+        Step::Membership(change) => change_membership(leader, change).await,
+    }
+}
+
+async fn change_membership(leader: &Leader, change: Change) -> Ended {
+    match leader.node.meta.change_membership(change).await {
+        Ok(_) => {
+            tracing::info!(?change, "the Raft membership changed");
+            Ended::Done
+        }
+        Err(ChangeError::NotCaughtUp { node: learner, .. }) => {
+            leader.heartbeats.lags(learner);
+            Ended::Again
+        }
+        Err(ChangeError::IsLeader(_)) => {
+            transfer_leadership(&leader.node).await;
+            Ended::Again
+        }
+        // Another change is in progress.
+        Err(_) => Ended::Again,
     }
 }
 

@@ -3,7 +3,8 @@
 
 use crate::node::Node;
 use core::time::Duration;
-use metadata::NodeStatus;
+use metadata::{NodeStatus, State};
+use types::NodeId;
 
 /// How long to wait for the transfer. After that, a normal election replaces the leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -15,17 +16,19 @@ pub(crate) async fn transfer_leadership(node: &Node) {
         return;
     }
     let state = node.meta.state();
-    let up = |id: &&types::NodeId| {
-        **id != node.config.node
-            && state.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Up)
-    };
-    let Some(to) = state.membership.voters.iter().find(up) else { return };
+    let Some(to) = successor(&state, node.config.node) else { return };
     tracing::info!(node = %node.config.node, %to, "handing over leadership");
-    if node.meta.transfer_leadership(*to).is_err() {
+    if node.meta.transfer_leadership(to).is_err() {
         return;
     }
     let followed = status.wait_for(|status| status.leader.is_some_and(|at| at != status.node));
     if runtime::timeout(TRANSFER_TIMEOUT, followed).await.is_err() {
         tracing::warn!(node = %node.config.node, %to, "the leadership transfer timed out");
     }
+}
+
+/// The first voter other than `here` that is up.
+fn successor(state: &State, here: NodeId) -> Option<NodeId> {
+    let mut others = state.membership.voters.iter().copied().filter(|id| *id != here);
+    others.find(|id| state.nodes.get(id).is_some_and(|node| node.status == NodeStatus::Up))
 }

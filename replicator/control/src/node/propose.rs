@@ -5,7 +5,7 @@ use crate::status::CommandError;
 use client::{Client, Endpoint};
 use core::net::SocketAddr;
 use core::time::Duration;
-use metadata::{Command, Done, Outcome, ProposeError, State};
+use metadata::{CodecError, Command, Done, Outcome, ProposeError, State, Suspension};
 use policy::authorization::{Denial, denial};
 use runtime::{Instant, timeout_at};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,33 @@ pub(crate) const ISR_CHANGE: Duration = Duration::from_secs(1);
 /// applied, which is why every command is idempotent.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1500);
 const RETRY_BACKOFF: Duration = Duration::from_millis(50);
-const NOT_LEADER: &str = "this node is no longer the leader";
+
+/// Why one attempt to commit a command has no outcome. It becomes the reason of [`CommandError::Unknown`].
+#[derive(Debug, thiserror::Error)]
+enum AttemptError {
+    #[error("timed out before the first attempt")]
+    NotAttempted,
+    #[error("this node is no longer the leader")]
+    NoLongerLeader,
+    #[error("this node has yet to rejoin the cluster: {0}")]
+    Suspended(Suspension),
+    #[error("the proposal was not committed in time")]
+    TimedOut,
+    #[error("the leader that answered is from before a forced recovery")]
+    EarlierGeneration,
+    #[error(transparent)]
+    Local(#[from] ProposeError),
+    #[error(transparent)]
+    Remote(#[from] client::Error),
+    #[error(transparent)]
+    Codec(#[from] CodecError),
+}
+
+impl From<AttemptError> for CommandError {
+    fn from(error: AttemptError) -> Self {
+        Self::Unknown { reason: error.to_string() }
+    }
+}
 
 /// Proposes commands locally or through the leader; cheap to clone.
 #[derive(Clone)]
@@ -29,19 +55,19 @@ pub struct Proposer {
     meta: MetaHandle,
     client: Client,
     /// Addresses from the configuration, needed until the state knows the nodes.
-    seeds: BTreeMap<NodeId, SocketAddr>,
+    configured: BTreeMap<NodeId, SocketAddr>,
 }
 
 impl Proposer {
-    /// Creates the proposer of `node`. `seeds` are the peers in the configuration.
+    /// Creates the proposer of `node`. `configured` are the peers in the configuration.
     #[must_use]
     pub fn new(
         node: NodeId,
         client: Client,
         meta: MetaHandle,
-        seeds: BTreeMap<NodeId, SocketAddr>,
+        configured: BTreeMap<NodeId, SocketAddr>,
     ) -> Self {
-        Self { node, meta, client, seeds }
+        Self { node, meta, client, configured }
     }
 
     /// Returns a proposer that passes on the mandate of an administrator's `request` ([`client::mandate`]).
@@ -56,12 +82,12 @@ impl Proposer {
     pub fn peers(&self, deadline: Duration) -> Client {
         let members = members(&self.meta.state());
         let leader = self.meta.leader();
-        let leader = leader.and_then(|id| members.get(&id).or_else(|| self.seeds.get(&id)));
+        let leader = leader.and_then(|id| members.get(&id).or_else(|| self.configured.get(&id)));
         self.client.set_leader(leader.copied().map(Endpoint::Tcp));
         let state = self.meta.state();
-        let mut seeds = self.seeds.clone();
-        seeds.retain(|id, _| !state.removed_nodes.contains(id));
-        let others = others(self.node, [&seeds, &members]);
+        let mut configured = self.configured.clone();
+        configured.retain(|id, _| !state.removed_nodes.contains(id));
+        let others = others(self.node, [&configured, &members]);
         self.client.set_endpoints(others.into_iter().map(Endpoint::Tcp).collect());
         let generation = (state.applied > 0).then(|| state.lineage.generation());
         self.client.with_deadline(deadline).in_generation(generation)
@@ -94,23 +120,22 @@ impl Proposer {
         command: Command,
         deadline: Instant,
     ) -> Result<(u64, Outcome), CommandError> {
-        let mut reason = "timed out before the first attempt".to_owned();
+        let mut last_error = AttemptError::NotAttempted;
         while Instant::now() < deadline {
             // The new leader would refuse the command. The caller's client repeats its call there.
             if self.is_for_leader(&command)
                 && self.meta.leader().is_some_and(|leader| leader != self.node)
             {
-                reason = NOT_LEADER.to_owned();
-                break;
+                return Err(AttemptError::NoLongerLeader.into());
             }
             let attempt = deadline.min(Instant::now() + ATTEMPT_TIMEOUT);
             match self.attempt(&command, attempt).await {
                 Ok(committed) => return Ok(committed),
-                Err(error) => reason = error,
+                Err(error) => last_error = error,
             }
             runtime::sleep_until(deadline.min(Instant::now() + RETRY_BACKOFF)).await;
         }
-        Err(CommandError::Unknown { reason })
+        Err(last_error.into())
     }
 
     /// Proposes a decision that this node made as the leader. It is never forwarded, because a new
@@ -120,10 +145,7 @@ impl Proposer {
     /// As [`Self::propose`]; [`CommandError::Unknown`] also if this node is not the leader.
     pub async fn decide(&self, command: Command, within: Duration) -> Result<Done, CommandError> {
         let deadline = Instant::now() + within;
-        let (index, outcome) = self
-            .attempt_here(command, deadline)
-            .await
-            .map_err(|reason| CommandError::Unknown { reason })?;
+        let (index, outcome) = self.attempt_here(command, deadline).await?;
         once_applied(self.meta.wait_applied(index), deadline, outcome).await
     }
 
@@ -152,33 +174,37 @@ impl Proposer {
         &self,
         command: Command,
         until: Instant,
-    ) -> Result<(u64, Outcome), String> {
+    ) -> Result<(u64, Outcome), AttemptError> {
         match timeout_at(until, self.meta.propose(command)).await {
-            Ok(answer) => answer.map_err(|error: ProposeError| error.to_string()),
-            Err(_) => Err("the proposal was not committed in time".to_owned()),
+            Ok(answer) => Ok(answer?),
+            Err(_) => Err(AttemptError::TimedOut),
         }
     }
 
-    async fn attempt(&self, command: &Command, until: Instant) -> Result<(u64, Outcome), String> {
+    async fn attempt(
+        &self,
+        command: &Command,
+        until: Instant,
+    ) -> Result<(u64, Outcome), AttemptError> {
         if let Some(reason) = self.meta.raft_status().suspended {
-            return Err(format!("this node has yet to rejoin the cluster: {reason}"));
+            return Err(AttemptError::Suspended(reason));
         }
         if self.leads() {
             return self.attempt_here(command.clone(), until).await;
         }
         if self.is_for_leader(command) {
-            return Err(NOT_LEADER.to_owned());
+            return Err(AttemptError::NoLongerLeader);
         }
-        let command = metadata::encode(command).map_err(|error| error.to_string())?;
+        let command = metadata::encode(command)?;
         let client = self.peers(until.saturating_duration_since(Instant::now()));
-        let answer = client.propose(command).await.map_err(|error| error.to_string())?;
+        let answer = client.propose(command).await?;
         // Such an index would pass for applied, although this node will never apply it (R32).
         if metadata::generation::of(answer.index)
             < metadata::generation::of(self.meta.state().applied)
         {
-            return Err("the leader that answered is from before a forced recovery".to_owned());
+            return Err(AttemptError::EarlierGeneration);
         }
-        let outcome = metadata::decode(&answer.outcome).map_err(|error| error.to_string())?;
+        let outcome = metadata::decode(&answer.outcome)?;
         Ok((answer.index, outcome))
     }
 
@@ -194,8 +220,8 @@ impl Proposer {
 }
 
 fn members(state: &State) -> BTreeMap<NodeId, SocketAddr> {
-    let address = |node: &metadata::Node| Some((node.node, node.control_address.parse().ok()?));
-    state.nodes.values().filter_map(address).collect()
+    let nodes = state.nodes.values();
+    nodes.filter_map(|node| Some((node.node, node.control_address.parse().ok()?))).collect()
 }
 
 /// All known addresses of the other nodes. If every address has changed, only the configuration has
@@ -245,9 +271,9 @@ mod tests {
     fn peers_are_tried_at_their_recorded_and_configured_addresses() {
         let [old, new, same, own] =
             [1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let seeds = BTreeMap::from([(NodeId(1), own), (NodeId(2), new), (NodeId(3), same)]);
+        let configured = BTreeMap::from([(NodeId(1), own), (NodeId(2), new), (NodeId(3), same)]);
         let members = BTreeMap::from([(NodeId(2), old), (NodeId(3), same)]);
-        let asked = others(NodeId(1), [&seeds, &members]);
+        let asked = others(NodeId(1), [&configured, &members]);
         assert_eq!(asked, BTreeSet::from([old, new, same]));
     }
 }

@@ -1,15 +1,16 @@
 //! Adds a disk to this node while it serves, and formats it if it is blank.
 
 use super::disks::{Disk, DiskError, Origin};
+use super::error::RequestError;
 use super::part::{COMMAND_TIMEOUT, Pools};
 use crate::config::PoolConfig;
 use crate::convert;
+use crate::node::Node;
 use client::api;
-use metadata::{PoolClass, PoolMode, State};
+use metadata::{PoolClass, PoolMode};
 use runtime::timeout;
 use std::path::Path;
 use std::sync::Arc;
-use tonic::Status;
 use types::PoolId;
 
 /// Serves `holdfast pool add`, and returns once the pool is on record. It must not be cancelled.
@@ -18,7 +19,7 @@ pub(crate) async fn add(
     pools: &Pools,
     path: &Path,
     class: Option<PoolClass>,
-) -> Result<api::Pool, Status> {
+) -> Result<api::Pool, RequestError> {
     let node = &pools.node;
     let configured = check_unused(pools, path).await?;
     let path = pools.storage.stable_name(path);
@@ -44,32 +45,31 @@ pub(crate) async fn add(
         }
         return Err(error.into());
     }
-    let recorded = |state: &State| {
-        let pool = state.pool(node.location(id)).filter(|pool| !pool.is_out())?;
-        Some(convert::pool(state.nodes.get(&node.config.node), pool))
-    };
     let mut applied = node.meta.watch();
-    let _ = timeout(COMMAND_TIMEOUT, applied.wait_for(|_| recorded(&node.meta.state()).is_some()))
-        .await;
-    recorded(&node.meta.state()).ok_or_else(|| {
-        Status::unavailable("the pool is open, but not on record yet; see `holdfast pool list`")
-    })
+    let _ = timeout(COMMAND_TIMEOUT, applied.wait_for(|_| recorded(node, id).is_some())).await;
+    recorded(node, id).ok_or(RequestError::AdditionNotRecorded)
+}
+
+/// This node's pool `id`, once Raft records it as in service.
+fn recorded(node: &Node, id: PoolId) -> Option<api::Pool> {
+    let state = node.meta.state();
+    let pool = state.pool(node.location(id)).filter(|pool| !pool.is_out())?;
+    Some(convert::pool(state.nodes.get(&node.config.node), pool))
 }
 
 /// Refuses a device that this node uses. Returns its disk if it is configured but has no pool.
-async fn check_unused(pools: &Pools, path: &Path) -> Result<Option<Arc<Disk>>, Status> {
-    let name = &pools.node.config.name;
-    let shown = path.display();
+async fn check_unused(pools: &Pools, path: &Path) -> Result<Option<Arc<Disk>>, RequestError> {
     let Some(disk) = pools.disks.first_at(path).await else { return Ok(None) };
     let known = disk.path();
-    match pools.disks.pools().iter().find(|pool| pool.path == known) {
-        None => Ok(Some(disk)),
-        Some(_) if disk.open_pool().is_some() => {
-            Err(Status::already_exists(format!("{shown} is already a pool of {name}, as {known}")))
-        }
-        Some(_) => Err(Status::failed_precondition(format!(
-            "{shown} is in the place of a failed pool; run `holdfast node replace-disk {name} {known}`"
-        ))),
+    if pools.disks.pools().iter().all(|pool| pool.path != known) {
+        return Ok(Some(disk));
+    }
+    let node = pools.node.config.name.clone();
+    let path = path.to_owned();
+    if disk.open_pool().is_some() {
+        Err(RequestError::AlreadyAPool { path, node, known })
+    } else {
+        Err(RequestError::InPlaceOfFailedPool { path, node, known })
     }
 }
 

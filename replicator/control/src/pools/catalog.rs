@@ -1,11 +1,12 @@
 //! Keeps the catalog in each pool current (R30). [`policy::catalog`] decides its content.
 
-use super::disks::Disk;
+use super::disks::{Disk, WrittenCatalog};
+use super::error::CatalogError;
 use super::part::Pools;
 use crate::node::Node;
-use crate::status::data_status;
 use client::api::SyncCatalogRequest;
 use core::time::Duration;
+use data::DataError;
 use metadata::{Catalog, Location, PoolInfo, Position, State, UnsupportedVersion, Versions};
 use policy::catalog::{Update, amend, update};
 use runtime::{Instant, JoinSet, sleep, timeout};
@@ -23,6 +24,23 @@ const REWRITE_ENTRIES: u64 = 2048;
 /// How long a pool may take to catch up with a change that a caller waits for.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// What is in a pool.
+#[derive(Default)]
+pub(crate) struct Contents {
+    /// Empty if the pool has none.
+    pub(crate) catalog: Catalog,
+    pub(crate) replicas: Vec<ReplicaInfo>,
+}
+
+/// What a refresh of the catalog takes into account.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    /// The changes of the state. They are appended if possible.
+    Changes,
+    /// Also the replicas that the pool has now, for which it is listed.
+    Complete,
+}
+
 /// Writes the catalog whenever its content changes, forever.
 pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut applied = node.meta.watch();
@@ -30,12 +48,12 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     let mut recheck = Instant::now();
     loop {
         applied.borrow_and_update();
-        let begun = Instant::now();
-        let stored = refresh(node, disk, begun >= recheck).await;
-        if begun >= recheck {
+        let scope = if Instant::now() >= recheck { Scope::Complete } else { Scope::Changes };
+        let stored = refresh(node, disk, scope).await;
+        if scope == Scope::Complete {
             recheck = Instant::now() + RECHECK_INTERVAL.max(node.scan_interval());
         }
-        let error = stored.err().map(|status| status.message().to_owned());
+        let error = stored.err().map(|error| error.to_string());
         if error.is_some() && error != last_error {
             tracing::info!(node = %node.config.node, pool = disk.path(), error, "the pool's catalog is not updated yet");
         }
@@ -47,31 +65,29 @@ pub(super) async fn run(node: &Arc<Node>, disk: &Arc<Disk>) {
     }
 }
 
-/// The pool's catalog, which is empty if it has none, and its replicas.
-///
-/// # Errors
-/// UNAVAILABLE if the pool is not open, or has the catalog of an unsupported cluster version.
-pub(super) async fn read(disk: &Disk) -> Result<(Catalog, Vec<ReplicaInfo>), Status> {
-    let unreadable = |error| data_status("listing the pool", &error);
+/// Lists a pool. Fails if it is not open, or has the catalog of an unsupported cluster version.
+pub(super) async fn read(disk: &Disk) -> Result<Contents, CatalogError> {
     let bytes = disk.data.catalog().await.map_err(unreadable)?;
-    Versions::OF_CATALOGS
-        .check_encoded(&bytes)
-        .map_err(|error| Status::unavailable(error.to_string()))?;
-    let present = disk.data.replicas().await.map_err(unreadable)?;
-    Ok((Catalog::decode(&bytes).unwrap_or_default(), present))
+    Versions::OF_CATALOGS.check_encoded(&bytes)?;
+    let replicas = disk.data.replicas().await.map_err(unreadable)?;
+    Ok(Contents { catalog: Catalog::decode(&bytes).unwrap_or_default(), replicas })
 }
 
-/// Each open pool with its catalog and its replicas.
-pub(crate) async fn read_all(pools: &Pools) -> Vec<(PoolInfo, Catalog, Vec<ReplicaInfo>)> {
-    let mut contents = Vec::new();
+fn unreadable(source: DataError) -> CatalogError {
+    CatalogError::Data { doing: "listing the pool", source }
+}
+
+/// Each open pool with its contents.
+pub(crate) async fn read_all(pools: &Pools) -> Vec<(PoolInfo, Contents)> {
+    let mut all = Vec::new();
     for pool in pools.disks.pools() {
         if let Some(disk) = pools.disks.of(pool.id)
-            && let Ok((catalog, present)) = read(&disk).await
+            && let Ok(contents) = read(&disk).await
         {
-            contents.push((pool, catalog, present));
+            all.push((pool, contents));
         }
     }
-    contents
+    all
 }
 
 /// Fails if a catalog is of a cluster version that this release does not support. A node that was
@@ -87,8 +103,8 @@ pub(crate) async fn check_versions(pools: &Pools) -> Result<(), UnsupportedVersi
 pub(crate) async fn all(pools: &Pools) -> Vec<Catalog> {
     let mut catalogs = Vec::new();
     for disk in pools.disks.all() {
-        if let Ok((catalog, _)) = read(&disk).await {
-            catalogs.push(catalog);
+        if let Ok(contents) = read(&disk).await {
+            catalogs.push(contents.catalog);
         }
     }
     catalogs
@@ -100,39 +116,42 @@ pub(crate) async fn newest(pools: &Pools) -> Option<Catalog> {
 }
 
 /// Returns once the catalog durably reflects the state that this node has applied.
-///
-/// # Errors
-/// UNAVAILABLE if the pool cannot be written, or must not be described from this state.
-pub(super) async fn store(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
-    refresh(node, disk, false).await
+pub(super) async fn store(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), CatalogError> {
+    refresh(node, disk, Scope::Changes).await
 }
 
 /// Like [`store`], and also reflects the orphans that the pool has now.
-pub(super) async fn store_all(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
-    refresh(node, disk, true).await
+pub(super) async fn store_all(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), CatalogError> {
+    refresh(node, disk, Scope::Complete).await
 }
 
-async fn refresh(node: &Arc<Node>, disk: &Arc<Disk>, complete: bool) -> Result<(), Status> {
+async fn refresh(node: &Arc<Node>, disk: &Arc<Disk>, scope: Scope) -> Result<(), CatalogError> {
     let node = Arc::clone(node);
     let disk = Arc::clone(disk);
     // Spawned, so that a cancelled call does not release the lock while its write is in flight.
-    let written = runtime::spawn(async move {
-        let mut known = disk.catalog.lock().await;
-        let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        let opened = (pool, disk.view().boot);
-        let at = node.location(pool);
-        let mut amended = None;
-        if let Some((_, catalog)) = known.take().filter(|(of, _)| *of == opened) {
-            amended = append(&node.meta.state(), &disk, at, catalog).await;
-        }
-        let catalog = match amended {
-            Some(catalog) if !complete => catalog,
-            _ => rewrite(&node, &disk, at).await?,
-        };
-        *known = Some((opened, catalog));
-        Ok(())
-    });
-    written.await.unwrap_or_else(|_| Err(Status::unavailable("the daemon is stopping")))
+    let written = runtime::spawn(async move { lock_and_refresh(&node, &disk, scope).await });
+    written.await.unwrap_or(Err(CatalogError::Stopping))
+}
+
+async fn lock_and_refresh(node: &Node, disk: &Disk, scope: Scope) -> Result<(), CatalogError> {
+    let mut known = disk.catalog.lock().await;
+    let pool = disk.open_pool().ok_or(CatalogError::Closed)?;
+    let boot = disk.view().boot;
+    let at = node.location(pool);
+    let mut amended = None;
+    // Taken, so that after a failed write the next refresh reads the catalog from the pool.
+    if let Some(written) = known.take()
+        && written.pool == pool
+        && written.boot == boot
+    {
+        amended = append(&node.meta.state(), disk, at, written.catalog).await;
+    }
+    let catalog = match amended {
+        Some(catalog) if scope == Scope::Changes => catalog,
+        _ => rewrite(node, disk, at).await?,
+    };
+    *known = Some(WrittenCatalog { pool, boot, catalog });
+    Ok(())
 }
 
 /// Appends what has changed since `catalog`. `None` if it has to be rewritten.
@@ -142,53 +161,55 @@ async fn append(state: &State, disk: &Disk, at: Location, mut catalog: Catalog) 
     }
     if state.applied != catalog.applied {
         let amendment = amend(state, at, &catalog)?;
-        disk.data
-            .admin(Admin::AppendCatalog { bytes: metadata::encode(&amendment).ok()? })
-            .await
-            .ok()?;
+        let bytes = metadata::encode(&amendment).ok()?;
+        disk.data.admin(Admin::AppendCatalog { bytes }).await.ok()?;
         catalog.applied = amendment.applied;
-        catalog
-            .volumes
-            .extend(amendment.entries.into_iter().map(|entry| (entry.volume.volume, entry)));
+        for entry in amendment.entries {
+            catalog.volumes.insert(entry.volume.volume, entry);
+        }
     }
     Some(catalog)
 }
 
-async fn rewrite(node: &Node, disk: &Disk, at: Location) -> Result<Catalog, Status> {
-    let (stored, present) = read(disk).await?;
+async fn rewrite(node: &Node, disk: &Disk, at: Location) -> Result<Catalog, CatalogError> {
+    let Contents { catalog: stored, replicas } = read(disk).await?;
     let state = node.meta.state();
-    match update(&state, at, Some(&stored), &present) {
+    match update(&state, at, Some(&stored), &replicas) {
         Update::Current => Ok(stored),
         Update::Wait => {
             // The log may have turned out to be of another history since the pool was opened.
             node.meta.expect(&stored.position()).await;
-            Err(Status::unavailable(format!("node {} has not caught up with the cluster", at.node)))
+            Err(CatalogError::NodeIsBehind(at.node))
         }
         Update::Write(catalog) => write(disk, &catalog).await.map(|()| catalog),
     }
 }
 
-async fn write(disk: &Disk, catalog: &Catalog) -> Result<(), Status> {
-    let bytes = metadata::encode(catalog).map_err(|e| Status::internal(e.to_string()))?;
+async fn write(disk: &Disk, catalog: &Catalog) -> Result<(), CatalogError> {
+    let bytes = metadata::encode(catalog)?;
     let done = disk.data.admin(Admin::SetCatalog { bytes }).await;
-    done.map_err(|error| data_status("writing the pool's catalog", &error))
+    done.map_err(|source| CatalogError::Data { doing: "writing the pool's catalog", source })
 }
 
 /// Lets the catalogs at the positions `from` follow a cluster that is at `to`, because a quorum was
 /// rolled back and has moved on since. What only a catalog knows is kept for the orphans.
 ///
 /// # Errors
-/// UNAVAILABLE if a pool cannot be written, or if `to` lacks entries of any other catalog.
-pub(crate) async fn rewind(pools: &Pools, from: &[Position], to: &Position) -> Result<(), Status> {
+/// [`CatalogError::NewerThanLeader`] if `to` lacks entries of a catalog that is not at one of `from`. After
+/// any error, the catalogs of other pools may have been rewound already.
+pub(crate) async fn rewind(
+    pools: &Pools,
+    from: &[Position],
+    to: &Position,
+) -> Result<(), CatalogError> {
     for disk in pools.disks.all() {
         // A write to a hung disk keeps its lock, so that is taken only where it is needed.
-        if read(&disk).await.is_ok_and(|(catalog, _)| !to.includes(&catalog.position())) {
+        if read(&disk).await.is_ok_and(|found| !to.includes(&found.catalog.position())) {
             let mut known = disk.catalog.lock().await;
             *known = None;
-            let (catalog, _) = read(&disk).await?;
+            let catalog = read(&disk).await?.catalog;
             if !from.contains(&catalog.position()) {
-                let message = format!("the pool {} is newer than the leader's log", disk.path());
-                return Err(Status::unavailable(message));
+                return Err(CatalogError::NewerThanLeader { path: disk.path() });
             }
             let Position { applied, timeline } = to.clone();
             write(&disk, &Catalog { applied, timeline, ..catalog }).await?;
@@ -198,16 +219,18 @@ pub(crate) async fn rewind(pools: &Pools, from: &[Position], to: &Position) -> R
 }
 
 /// Like [`store`], after this node has applied the Raft index `applied`.
-pub(crate) async fn store_at(pools: &Pools, pool: PoolId, applied: u64) -> Result<(), Status> {
+pub(crate) async fn store_at(
+    pools: &Pools,
+    pool: PoolId,
+    applied: u64,
+) -> Result<(), CatalogError> {
     let node = &pools.node;
-    let disk = pools.disks.of(pool).ok_or_else(|| Status::unavailable("the pool is closed"))?;
+    let disk = pools.disks.of(pool).ok_or(CatalogError::Closed)?;
     let stored = timeout(SYNC_TIMEOUT, async {
-        node.meta.wait_applied(applied).await.map_err(|e| Status::unavailable(e.to_string()))?;
+        node.meta.wait_applied(applied).await?;
         store(node, &disk).await
     });
-    stored
-        .await
-        .unwrap_or_else(|_| Err(Status::unavailable("writing the pool's catalog timed out")))
+    stored.await.unwrap_or(Err(CatalogError::TimedOut))
 }
 
 /// Waits until the pools with the in-sync replicas of `volume` have all that this node knows about
@@ -221,18 +244,7 @@ pub(crate) async fn sync_pools_of(pools: &Arc<Pools>, volume: VolumeId) -> Resul
     let mut calls = JoinSet::new();
     let in_sync = record.isr.iter().filter_map(|id| record.replicas.get(id));
     for replica in in_sync.filter(|replica| !state.is_unavailable(replica)) {
-        let at = replica.node;
-        let pool = replica.pool;
-        let pools = Arc::clone(pools);
-        let applied = state.applied;
-        calls.spawn(async move {
-            if at == pools.node.config.node {
-                return store_at(&pools, pool, applied).await;
-            }
-            let request = SyncCatalogRequest { applied, pool_id: pool.to_string() };
-            let done = pools.node.peer(at, SYNC_TIMEOUT)?.sync_catalog(request).await;
-            done.map_err(|error| Status::unavailable(format!("node {at}: {error}")))
-        });
+        calls.spawn(sync_pool(Arc::clone(pools), replica.location(), state.applied));
     }
     let mut confirmed = false;
     let mut last_error = None;
@@ -247,4 +259,15 @@ pub(crate) async fn sync_pools_of(pools: &Arc<Pools>, volume: VolumeId) -> Resul
         Some(error) if !confirmed => Err(error),
         _ => Ok(()),
     }
+}
+
+/// Has the node of the pool `at`, which may be this one, call [`store_at`].
+async fn sync_pool(pools: Arc<Pools>, at: Location, applied: u64) -> Result<(), Status> {
+    let Location { node, pool } = at;
+    if node == pools.node.config.node {
+        return Ok(store_at(&pools, pool, applied).await?);
+    }
+    let request = SyncCatalogRequest { applied, pool_id: pool.to_string() };
+    let done = pools.node.peer(node, SYNC_TIMEOUT)?.sync_catalog(request).await;
+    done.map_err(|error| Status::unavailable(format!("node {node}: {error}")))
 }

@@ -16,8 +16,8 @@ pub(super) async fn run(node: &Node, disk: &Disk) {
         view.borrow_and_update();
         let suspended = status.borrow_and_update().suspended;
         // A closed pool is compared when it is opened.
-        if let Ok((catalog, _)) = catalog::read(disk).await {
-            let refuse = may_be_ahead(&node.meta, &catalog.position()).await;
+        if let Ok(contents) = catalog::read(disk).await {
+            let refuse = may_be_ahead(&node.meta, &contents.catalog.position()).await;
             let _ = disk.data.admin(Admin::RefuseNewEpochs(refuse)).await;
         }
         tokio::select! {

@@ -62,10 +62,14 @@ fn below_log(space: &Space) -> api::Filesystem {
 /// A sparse file that no longer fits is overcommitted like a thin pool, and gets its warning at the
 /// same 80 %. An allocated file needs no free space.
 fn below_pool(space: &Space) -> api::Filesystem {
-    let short = |of: u64| space.filesystem.available < space.unallocated.min(of);
-    let exhausted = short(EXHAUSTED);
-    let low = exhausted || short(space.filesystem.total / 5);
+    let exhausted = is_short_of(space, EXHAUSTED);
+    let low = exhausted || is_short_of(space, space.filesystem.total / 5);
     api::Filesystem { low, exhausted, ..figures(space) }
+}
+
+/// Whether the filesystem has less than `bytes` available, and also less than the file may still allocate.
+fn is_short_of(space: &Space, bytes: u64) -> bool {
+    space.filesystem.available < space.unallocated.min(bytes)
 }
 
 fn figures(space: &Space) -> api::Filesystem {

@@ -1,19 +1,18 @@
 //! Reports the orphans in this node's pools, and adopts or deletes them for an operator (R31).
 
-use super::catalog;
+use super::catalog::{self, Contents};
 use super::disks::Disk;
+use super::error::RequestError;
 use super::part::{COMMAND_TIMEOUT, Pools};
 use crate::node::{Node, Proposer};
-use crate::status::{data_status, invalid, refused_status};
 use client::api::{self, AdoptOrphanRequest, Notice};
 use core::time::Duration;
 use metadata::{Command, Snapshot, State};
-use policy::orphan::{Orphan, find};
+use policy::orphan::Orphan;
 use runtime::{sleep, timeout};
 use std::sync::Arc;
 use store::Admin;
-use tonic::Status;
-use types::{ErrorCode, VolumeId};
+use types::{ReplicaId, SnapshotId, VolumeId};
 
 /// The shortest and the longest time between two passes.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
@@ -36,15 +35,15 @@ pub(super) async fn run(node: &Node, disk: &Disk) {
     }
 }
 
-async fn publish(node: &Node, disk: &Disk) -> Result<(), Status> {
-    let (catalog, present) = catalog::read(disk).await?;
+async fn publish(node: &Node, disk: &Disk) -> Result<(), RequestError> {
+    let contents = catalog::read(disk).await?;
     let known = disk.orphans.borrow().clone();
-    let is_new = |orphan: &Orphan| known.iter().all(|known| known.id != orphan.id());
-    let mut orphans = find(&node.meta.state(), &catalog, &present);
-    if orphans.iter().any(is_new) {
+    let mut orphans = find(&node.meta.state(), &contents);
+    // This node's state may be behind, so only the leader can tell that an object is an orphan.
+    if orphans.iter().any(|orphan| is_new(orphan, &known)) {
         orphans = confirmed(node, disk).await?;
     }
-    for orphan in orphans.iter().filter(|orphan| is_new(orphan)) {
+    for orphan in orphans.iter().filter(|orphan| is_new(orphan, &known)) {
         let message = format!(
             "the pool holds {}, which the cluster does not know; see `holdfast orphan list`",
             named(orphan)
@@ -56,20 +55,30 @@ async fn publish(node: &Node, disk: &Disk) -> Result<(), Status> {
     Ok(())
 }
 
+fn is_new(orphan: &Orphan, known: &[api::Orphan]) -> bool {
+    known.iter().all(|known| known.id != orphan.id())
+}
+
+/// What is in a pool, but has no record in `state`.
+fn find(state: &State, contents: &Contents) -> Vec<Orphan> {
+    policy::orphan::find(state, &contents.catalog, &contents.replicas)
+}
+
 /// The orphans according to the leader. The pool is listed before and after asking it, because an
 /// object that was created or deleted in between has no record either.
-pub(super) async fn confirmed(node: &Node, disk: &Disk) -> Result<Vec<Orphan>, Status> {
-    let (_, before) = catalog::read(disk).await?;
+pub(super) async fn confirmed(node: &Node, disk: &Disk) -> Result<Vec<Orphan>, RequestError> {
+    let before = catalog::read(disk).await?;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
-    let (catalog, after) = catalog::read(disk).await?;
-    let before: Vec<String> = find(&state, &catalog, &before).iter().map(Orphan::id).collect();
-    let mut orphans = find(&state, &catalog, &after);
+    let after = catalog::read(disk).await?;
+    let before = policy::orphan::find(&state, &after.catalog, &before.replicas);
+    let before: Vec<String> = before.iter().map(Orphan::id).collect();
+    let mut orphans = find(&state, &after);
     orphans.retain(|orphan| before.contains(&orphan.id()));
     Ok(orphans)
 }
 
-async fn get(node: &Node, disk: &Disk, id: &str) -> Result<Orphan, Status> {
+async fn get(node: &Node, disk: &Disk, id: &str) -> Result<Orphan, RequestError> {
     confirmed(node, disk)
         .await?
         .into_iter()
@@ -78,22 +87,27 @@ async fn get(node: &Node, disk: &Disk, id: &str) -> Result<Orphan, Status> {
 }
 
 /// The first disk on which `id` looks like an orphan.
-async fn locate(pools: &Pools, id: &str) -> Result<Arc<Disk>, Status> {
+async fn locate(pools: &Pools, id: &str) -> Result<Arc<Disk>, RequestError> {
     let node = &pools.node;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     for disk in pools.disks.all() {
-        let (catalog, present) = catalog::read(&disk).await.unwrap_or_default();
-        if find(&node.meta.state(), &catalog, &present).iter().any(|orphan| orphan.id() == id) {
+        let contents = catalog::read(&disk).await.unwrap_or_default();
+        if find(&node.meta.state(), &contents).iter().any(|orphan| orphan.id() == id) {
             return Ok(disk);
         }
     }
     Err(not_found(node, id))
 }
 
-fn not_found(node: &Node, id: &str) -> Status {
-    let message =
-        format!("node {} has no orphan {id:.64}; see `holdfast orphan list`", node.config.name);
-    Status::not_found(ErrorCode::NotFound.tag(message))
+fn not_found(node: &Node, id: &str) -> RequestError {
+    RequestError::UnknownOrphan { node: node.config.name.clone(), id: id.to_owned() }
+}
+
+/// How an orphan gets a record.
+struct AdoptionPlan {
+    /// The name of the new volume or snapshot.
+    name: String,
+    command: Command,
 }
 
 /// Adopts an orphan for `user`, whose mandate `proposer` carries. Returns the name of the new volume or snapshot.
@@ -102,32 +116,20 @@ pub(crate) async fn adopt(
     proposer: &Proposer,
     request: AdoptOrphanRequest,
     user: &str,
-) -> Result<String, Status> {
+) -> Result<String, RequestError> {
     let node = &pools.node;
     let disk = &locate(pools, &request.id).await?;
     let _operation = disk.orphan_operation.lock().await;
     let orphan = get(node, disk, &request.id).await?;
     let state = node.meta.state();
     let name = Some(request.name).filter(|name| !name.is_empty());
-    let (name, command) = if let Some(snapshot) = orphan.snapshot {
-        let parse = |id: &String| id.parse().map_err(|_| invalid("replica_ids", id, "UUIDs"));
-        let replicas = request.replica_ids.iter().map(parse).collect::<Result<_, _>>()?;
-        let record = orphan.snapshot_record(snapshot);
-        let name = name.unwrap_or(record.name);
-        if state.snapshot_by_name(&name).is_some() {
-            return Err(invalid("name", name, "a name that no other snapshot has; use --name"));
-        }
-        (name.clone(), Command::AdoptSnapshot(Snapshot { name, replicas, ..record }))
-    } else {
-        let pool = disk.open_pool().ok_or_else(|| Status::unavailable("the pool is closed"))?;
-        let adoption = orphan
-            .adoption(&state, node.location(pool), VolumeId(runtime::new_uuid()), name)
-            .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        (adoption.name.clone(), Command::AdoptReplica(Box::new(adoption)))
+    let AdoptionPlan { name, command } = match orphan.snapshot {
+        Some(snapshot) => plan_snapshot(&state, &orphan, snapshot, name, &request.replica_ids)?,
+        None => plan_replica(node, disk, &state, &orphan, name)?,
     };
     // A command that would be refused must leave the pool unchanged.
     let trial = State::clone(&state).apply(state.applied + 1, state.applied_term, 0, &command);
-    trial.outcome.map_err(|refused| refused_status(&refused))?;
+    trial.outcome?;
     if request.dry_run {
         return Ok(name);
     }
@@ -138,10 +140,53 @@ pub(crate) async fn adopt(
         let replica = adoption.found.replica;
         let volume = adoption.volume;
         let done = disk.data.admin(Admin::ReassignReplica { replica, volume }).await;
-        done.map_err(|error| data_status("reassigning the replica", &error))?;
+        done.map_err(|source| RequestError::Data { doing: "reassigning the replica", source })?;
     }
     proposer.propose(command, COMMAND_TIMEOUT).await?;
-    finish(node, disk).await.map(|()| name)
+    finish(node, disk).await?;
+    Ok(name)
+}
+
+/// Plans to record the orphan `snapshot` as being on the replicas `replica_ids`.
+fn plan_snapshot(
+    state: &State,
+    orphan: &Orphan,
+    snapshot: SnapshotId,
+    name: Option<String>,
+    replica_ids: &[String],
+) -> Result<AdoptionPlan, RequestError> {
+    let replicas = replica_ids.iter().map(|id| parse_replica_id(id)).collect::<Result<_, _>>()?;
+    let record = orphan.snapshot_record(snapshot);
+    let name = name.unwrap_or(record.name);
+    if state.snapshot_by_name(&name).is_some() {
+        let accepted = "a name that no other snapshot has; use --name";
+        return Err(RequestError::Invalid { field: "name", value: name, accepted });
+    }
+    let command = Command::AdoptSnapshot(Snapshot { name: name.clone(), replicas, ..record });
+    Ok(AdoptionPlan { name, command })
+}
+
+fn parse_replica_id(id: &str) -> Result<ReplicaId, RequestError> {
+    id.parse().map_err(|_| RequestError::Invalid {
+        field: "replica_ids",
+        value: id.to_owned(),
+        accepted: "UUIDs",
+    })
+}
+
+/// Plans to record the orphan replica on `disk` as a volume.
+fn plan_replica(
+    node: &Node,
+    disk: &Disk,
+    state: &State,
+    orphan: &Orphan,
+    name: Option<String>,
+) -> Result<AdoptionPlan, RequestError> {
+    let pool = disk.open_pool().ok_or(RequestError::PoolClosed)?;
+    let unused = VolumeId(runtime::new_uuid());
+    let adoption = orphan.adoption(state, node.location(pool), unused, name)?;
+    let name = adoption.name.clone();
+    Ok(AdoptionPlan { name, command: Command::AdoptReplica(Box::new(adoption)) })
 }
 
 /// Deletes an orphan for `user`, whose mandate `proposer` carries.
@@ -150,7 +195,7 @@ pub(crate) async fn delete(
     proposer: &Proposer,
     id: &str,
     user: &str,
-) -> Result<(), Status> {
+) -> Result<(), RequestError> {
     let node = &pools.node;
     let disk = &locate(pools, id).await?;
     let _operation = disk.orphan_operation.lock().await;
@@ -163,19 +208,20 @@ pub(crate) async fn delete(
         proposer.propose(command, COMMAND_TIMEOUT).await?;
     } else {
         let done = disk.data.admin(Admin::DeleteReplica { replica }).await;
-        done.map_err(|error| data_status("deleting the replica", &error))?;
+        done.map_err(|source| RequestError::Data { doing: "deleting the replica", source })?;
     }
     finish(node, disk).await
 }
 
-async fn record(node: &Node, message: String) -> Result<(), Status> {
+async fn record(node: &Node, message: String) -> Result<(), RequestError> {
     node.proposer.propose(Command::RecordAction { volume: None, message }, COMMAND_TIMEOUT).await?;
     Ok(())
 }
 
-async fn finish(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), Status> {
+/// Brings the published orphans and the catalog up to date after an adoption or a deletion.
+async fn finish(node: &Arc<Node>, disk: &Arc<Disk>) -> Result<(), RequestError> {
     publish(node, disk).await?;
-    catalog::store_all(node, disk).await
+    Ok(catalog::store_all(node, disk).await?)
 }
 
 fn named(orphan: &Orphan) -> String {

@@ -33,10 +33,7 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
-    /// Opens the node's disks.
-    ///
-    /// # Errors
-    /// See [`Disks::open`].
+    /// Opens the node's disks; see [`Disks::open`].
     pub(crate) async fn open(
         node: Arc<Node>,
         data: DataHandle,

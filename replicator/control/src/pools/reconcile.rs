@@ -4,6 +4,7 @@
 use super::catalog;
 use super::disks::Disk;
 use super::part::Pools;
+use crate::node::Node;
 use crate::status::CommandError;
 use crate::steps::{Ended, Pace, Steps};
 use core::time::Duration;
@@ -102,6 +103,7 @@ async fn tasks(
     Some(plan_for(state, at, &recorded, &present))
 }
 
+/// Performs `task` on the pool, and reports its result to Raft.
 async fn carry_out(pools: &Pools, disk: &Arc<Disk>, task: Task) -> Ended {
     let node = &pools.node;
     if node.meta.is_suspended() {
@@ -127,15 +129,13 @@ async fn carry_out(pools: &Pools, disk: &Arc<Disk>, task: Task) -> Ended {
         None => Ok(()),
     };
     let replica = task.replica();
-    pools.job_reports.record_task(
-        replica,
-        done.as_ref().err().map(|error| format!("{}: {error}", node.config.name)),
-    );
+    let error = done.as_ref().err().map(|error| format!("{}: {error}", node.config.name));
+    pools.job_reports.record_task(replica, error);
     let report = match task.report(&done) {
         Report::Propose(Command::ReplicaAhead { found, .. }) => {
             // The history that the metadata lack may include the volume's key.
-            let Ok((catalog, _)) = catalog::read(disk).await else { return Ended::Again };
-            let mut entries = catalog.volumes.into_values();
+            let Ok(contents) = catalog::read(disk).await else { return Ended::Again };
+            let mut entries = contents.catalog.volumes.into_values();
             let entry = entries.find(|entry| entry.volume.replicas.contains_key(&replica));
             Command::ReplicaAhead { found, key: entry.and_then(|entry| entry.key) }
         }
@@ -149,6 +149,11 @@ async fn carry_out(pools: &Pools, disk: &Arc<Disk>, task: Task) -> Ended {
             return Ended::Refused;
         }
     };
+    propose_report(node, replica, report).await
+}
+
+/// Tells Raft the result of a task on `replica`.
+async fn propose_report(node: &Node, replica: ReplicaId, report: Command) -> Ended {
     tracing::info!(node = %node.config.node, ?report, "reporting the result of a replica task");
     match node.proposer.propose(report, REPORT_TIMEOUT).await {
         Ok(_) => Ended::Done,

@@ -52,7 +52,7 @@ async fn attempt(pools: &Pools, disk: &Arc<Disk>) -> bool {
 
 /// Closes a pool as soon as the state shows that this node must not use it (R11). The check when it
 /// was opened can miss that, because the state may be stale. Completes if it is the only disk.
-pub(crate) async fn guard(pools: &Pools) -> DiskError {
+pub(crate) async fn close_wrong_pools(pools: &Pools) -> DiskError {
     let mut applied = pools.node.meta.watch();
     loop {
         applied.borrow_and_update();
@@ -76,14 +76,20 @@ pub(crate) async fn guard(pools: &Pools) -> DiskError {
 /// Completes with a disk's error if the leader confirms that this node has never had a pool, so
 /// that its configuration must be wrong. A node without metadata cannot know that at start-up.
 pub(crate) async fn never_had_pool(pools: &Pools) -> String {
-    let unused = |disk: &Arc<Disk>| disk.origin == Origin::Configured && disk.view().pool.is_none();
-    let suspect =
-        || pools.disks.all().into_iter().find(unused).filter(|_| pools.disks.pools().is_empty());
-    while let Some(disk) = suspect() {
-        if pools.node.proposer.catch_up(CATCH_UP_TIMEOUT).await.is_ok() && suspect().is_some() {
+    while let Some(disk) = never_opened_disk(pools) {
+        let is_current = pools.node.proposer.catch_up(CATCH_UP_TIMEOUT).await.is_ok();
+        if is_current && never_opened_disk(pools).is_some() {
             return disk.view().error;
         }
         sleep(disk.view().backoff()).await;
     }
     core::future::pending().await
+}
+
+/// A configured disk on which no pool has been found, provided that the node has no pool at all.
+fn never_opened_disk(pools: &Pools) -> Option<Arc<Disk>> {
+    let mut disks = pools.disks.all().into_iter();
+    let disk =
+        disks.find(|disk| disk.origin == Origin::Configured && disk.view().pool.is_none())?;
+    pools.disks.pools().is_empty().then_some(disk)
 }

@@ -4,20 +4,20 @@
 //! pool's id shows which pool it replaces, so that an interrupted call can be repeated.
 
 use super::disks::{Disk, DiskError};
+use super::error::RequestError;
 use super::part::{COMMAND_TIMEOUT, Pools};
 use crate::node::Node;
 use client::api::{PoolState, ReplaceDiskRequest, ReplaceDiskResponse};
-use metadata::{Command, Lifecycle, Replica, ReplicaState};
+use metadata::{Command, Lifecycle, Replica, ReplicaState, Volume};
 use std::sync::Arc;
 use store::Admin;
-use tonic::Status;
 use types::PoolId;
 
 /// Serves `holdfast node replace-disk`. It must not be cancelled.
 pub(crate) async fn replace_disk(
     pools: Arc<Pools>,
     request: ReplaceDiskRequest,
-) -> Result<ReplaceDiskResponse, Status> {
+) -> Result<ReplaceDiskResponse, RequestError> {
     let node = &pools.node;
     let ReplaceDiskRequest { device, dry_run } = request;
     let disk = choose(&pools, &device).await?;
@@ -32,7 +32,7 @@ pub(crate) async fn replace_disk(
     node.proposer
         .propose(Command::ReplacePool { node: node.config.node, old, new }, COMMAND_TIMEOUT)
         .await?;
-    pools.disks.set_removed(old, true);
+    pools.disks.mark_removed(old);
     // A failure shows in the state of the disk, and is retried.
     let _ = pools.disks.attempt(&disk).await;
     Ok(response)
@@ -52,8 +52,7 @@ async fn format_replacement(pools: &Pools, disk: &Disk, old: PoolId) -> Result<P
 }
 
 /// The disk at `device`, or without one the only disk that can be meant.
-async fn choose(pools: &Pools, device: &str) -> Result<Arc<Disk>, Status> {
-    let name = &pools.node.config.name;
+async fn choose(pools: &Pools, device: &str) -> Result<Arc<Disk>, RequestError> {
     let all = pools.disks.all();
     let meant: Vec<_> = match device {
         "" => all
@@ -63,43 +62,33 @@ async fn choose(pools: &Pools, device: &str) -> Result<Arc<Disk>, Status> {
             .collect(),
         path => pools.disks.first_at(path.as_ref()).await.into_iter().collect(),
     };
-    let paths = all.iter().map(|disk| disk.path()).collect::<Vec<_>>().join(", ");
     if let [disk] = meant.as_slice() {
         return Ok(Arc::clone(disk));
     }
-    let message = if all.is_empty() {
-        format!("{name} has no pool; add one with `holdfast pool add`")
-    } else {
-        format!("name the disk of {name} that is to be replaced; accepted: {paths}")
-    };
-    Err(Status::failed_precondition(message))
+    let node = pools.node.config.name.clone();
+    if all.is_empty() {
+        return Err(RequestError::NoDisks { node });
+    }
+    Err(RequestError::DiskNotNamed { node, paths: all.iter().map(|disk| disk.path()).collect() })
 }
 
 /// Looks at the device as it is now. Returns the id of the old pool if the device is blank.
-async fn check_blank(pools: &Pools, disk: &Arc<Disk>) -> Result<PoolId, Status> {
+async fn check_blank(pools: &Pools, disk: &Arc<Disk>) -> Result<PoolId, RequestError> {
     if disk.data.admin(Admin::Probe).await.is_err() {
+        // A failed probe closes the pool. Only an attempt to reopen it shows what is at the path now.
         let _ = disk.watch().wait_for(|view| view.closed.is_some()).await;
         let _ = pools.disks.attempt(disk).await;
     }
     let view = disk.view();
-    let name = &pools.node.config.name;
     let path = disk.path();
     let old = pools.disks.pools().into_iter().find(|pool| pool.path == path);
-    Err(Status::failed_precondition(match (view.closed, old) {
-        (Some(PoolState::Blank), Some(old)) => return Ok(old.id),
-        (Some(PoolState::Blank), None) => {
-            format!("{path} replaces no pool; run `holdfast pool add {name} {path}`")
-        }
-        (None, _) => format!(
-            "the pool of {name} works, so nothing was changed; to replace a working disk, run \
-             `holdfast pool drain {name} {path}` and then put in the blank one"
-        ),
-        _ => format!(
-            "{name} has no blank disk at {path}, so nothing was changed: {}; put a blank disk or \
-             a file of zeros there",
-            view.error
-        ),
-    }))
+    let node = pools.node.config.name.clone();
+    match (view.closed, old) {
+        (Some(PoolState::Blank), Some(old)) => Ok(old.id),
+        (Some(PoolState::Blank), None) => Err(RequestError::NothingToReplace { node, path }),
+        (Some(_), _) => Err(RequestError::NotBlank { node, path, reason: view.error }),
+        (None, _) => Err(RequestError::PoolWorks { node, path }),
+    }
 }
 
 /// What becomes of each volume that has a replica in the old pool.
@@ -110,14 +99,7 @@ fn consequences(node: &Node, disk: &Disk, old: PoolId) -> ReplaceDiskResponse {
         if here.state == ReplicaState::Deleting {
             continue;
         }
-        // A replica that is still being created has no data to offer.
-        let survives = |replica: &&Replica| {
-            replica.pool != here.pool && replica.state != ReplicaState::Creating
-        };
-        let mut others = volume.replicas.values().filter(survives).peekable();
-        let in_sync = |replica: &Replica| {
-            replica.state == ReplicaState::Ready && volume.isr.contains(&replica.replica)
-        };
+        let survivors = survivors(volume, here.pool);
         match volume.lifecycle {
             Lifecycle::Deleting | Lifecycle::Creating => {}
             Lifecycle::SnapshotsOnly => {
@@ -128,10 +110,27 @@ fn consequences(node: &Node, disk: &Disk, old: PoolId) -> ReplaceDiskResponse {
                     }
                 }
             }
-            _ if others.peek().is_none() => response.lost.push(volume.label().to_owned()),
-            _ if others.any(in_sync) => response.rebuilt.push(volume.label().to_owned()),
-            _ => response.salvageable.push(volume.label().to_owned()),
+            Lifecycle::Populating | Lifecycle::Live => {
+                let label = volume.label().to_owned();
+                if survivors.is_empty() {
+                    response.lost.push(label);
+                } else if survivors.iter().any(|replica| is_in_sync(volume, replica)) {
+                    response.rebuilt.push(label);
+                } else {
+                    response.salvageable.push(label);
+                }
+            }
         }
     }
     response
+}
+
+/// The replicas of `volume` outside the `dead` pool. One that is still being created has no data to offer.
+fn survivors(volume: &Volume, dead: PoolId) -> Vec<&Replica> {
+    let replicas = volume.replicas.values();
+    replicas.filter(|other| other.pool != dead && other.state != ReplicaState::Creating).collect()
+}
+
+fn is_in_sync(volume: &Volume, replica: &Replica) -> bool {
+    replica.state == ReplicaState::Ready && volume.isr.contains(&replica.replica)
 }

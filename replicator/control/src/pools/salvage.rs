@@ -1,36 +1,34 @@
 //! Finds the replicas on this node from which an operator could salvage a volume, overriding R2.
 
+use super::error::RequestError;
 use super::part::{COMMAND_TIMEOUT, Pools};
 use crate::convert::node_name;
-use crate::status::refused_status;
 use client::api::SalvagePlan;
-use metadata::{Attachment, FoundReplica, Refused, Volume, orphaned_by_salvage};
+use metadata::{Attachment, FoundReplica, Refused, State, Volume, orphaned_by_salvage};
 use store::ReplicaInfo;
-use tonic::Status;
-use types::{ErrorCode, VolumeId};
+use types::{PoolId, VolumeId};
 
 /// What a salvage of `volume` from this node's replica would do now.
 pub(crate) async fn plan(
     pools: &Pools,
     volume: VolumeId,
-) -> Result<(SalvagePlan, FoundReplica), Status> {
+) -> Result<(SalvagePlan, FoundReplica), RequestError> {
     let node = &pools.node;
     node.proposer.catch_up(COMMAND_TIMEOUT).await?;
     let state = node.meta.state();
     let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
-    let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
+    let record = record.ok_or(Refused::NoVolume { volume })?;
     if state.has_live_replica(record) {
-        return Err(refused_status(&Refused::NeedsNoSalvage { volume }));
+        return Err(Refused::NeedsNoSalvage { volume }.into());
     }
     let present = present(pools).await;
     let usable = present.iter().filter(|found| has_data_of(record, found));
     // A partly resynced replica mixes old and new data, so it is the last resort. Otherwise the one that
     // was in the ISR most recently loses the fewest writes.
     let found = usable.max_by_key(|found| (!found.is_partly_resynced(), found.isr));
-    let found = found.ok_or_else(|| {
-        let message = format!("the pool of {} has no data of volume {volume}", node.config.name);
-        Status::not_found(ErrorCode::NotFound.tag(message))
-    })?;
+    let Some(found) = found else {
+        return Err(RequestError::NothingToSalvage { node: node.config.name.clone(), volume });
+    };
     let from = policy::pool::as_found(found);
     let visible = state.snapshots_of(volume).filter(|snapshot| snapshot.is_visible());
     let lost = visible.filter(|snapshot| !from.snapshots.contains(&snapshot.snapshot));
@@ -71,13 +69,17 @@ async fn present(pools: &Pools) -> Vec<ReplicaInfo> {
     let state = pools.node.meta.state();
     let mut all = Vec::new();
     for disk in pools.disks.all() {
-        let found = disk.data.replicas().await.unwrap_or_default();
-        let pool = |replica: &ReplicaInfo| {
-            Some(state.volumes.get(&replica.volume)?.replicas.get(&replica.replica)?.pool)
-        };
-        all.extend(found.into_iter().filter(|replica| pool(replica) == disk.open_pool()));
+        for found in disk.data.replicas().await.unwrap_or_default() {
+            if recorded_pool(&state, &found) == disk.open_pool() {
+                all.push(found);
+            }
+        }
     }
     all
+}
+
+fn recorded_pool(state: &State, found: &ReplicaInfo) -> Option<PoolId> {
+    Some(state.volumes.get(&found.volume)?.replicas.get(&found.replica)?.pool)
 }
 
 fn has_data_of(volume: &Volume, found: &ReplicaInfo) -> bool {

@@ -6,6 +6,7 @@ use crate::convert::{self, replica_role, unix_seconds};
 use crate::node::Node;
 use client::api;
 use data::{Counts, DataError, IoStatistics, LATENCY_BOUNDS};
+use metadata::State;
 use std::collections::BTreeMap;
 use store::ReplicaInfo;
 use types::VolumeId;
@@ -114,29 +115,6 @@ async fn pool(
     counted: Option<&data::Statistics>,
 ) -> api::PoolStatistics {
     let state = node.meta.state();
-    let usage = |usage: &store::Usage| api::Usage {
-        used_bytes: usage.used,
-        exclusive_bytes: usage.exclusive,
-    };
-    let replica = |replica: &ReplicaInfo| api::ReplicaStatistics {
-        volume_id: replica.volume.to_string(),
-        allocated_bytes: replica.allocated,
-        in_sync: state
-            .volumes
-            .get(&replica.volume)
-            .is_some_and(|volume| volume.isr.contains(&replica.replica)),
-        usage: Some(usage(&replica.usage)),
-        family: replica.family.map(|family| api::Family {
-            id: family.representative.to_string(),
-            allocated_bytes: family.allocated,
-        }),
-        snapshots: replica
-            .snapshots
-            .iter()
-            .map(ToString::to_string)
-            .zip(replica.snapshot_usage.iter().map(usage))
-            .collect(),
-    };
     let replicas = match &entry.disk {
         Some(disk) => disk.data.replicas().await.unwrap_or_default(),
         None => Vec::new(),
@@ -154,8 +132,28 @@ async fn pool(
         failed: counted.is_none_or(|counted| counted.pool.failed),
         io: counted.map(|counted| io(&counted.disk)),
         checksum_errors: counted.map_or(0, |counted| counted.checksum_errors),
-        replicas: replicas.iter().map(replica).collect(),
+        replicas: replicas.iter().map(|found| replica(&state, found)).collect(),
     }
+}
+
+fn replica(state: &State, replica: &ReplicaInfo) -> api::ReplicaStatistics {
+    let volume = state.volumes.get(&replica.volume);
+    let snapshot_ids = replica.snapshots.iter().map(ToString::to_string);
+    api::ReplicaStatistics {
+        volume_id: replica.volume.to_string(),
+        allocated_bytes: replica.allocated,
+        in_sync: volume.is_some_and(|volume| volume.isr.contains(&replica.replica)),
+        usage: Some(usage(&replica.usage)),
+        family: replica.family.map(|family| api::Family {
+            id: family.representative.to_string(),
+            allocated_bytes: family.allocated,
+        }),
+        snapshots: snapshot_ids.zip(replica.snapshot_usage.iter().map(usage)).collect(),
+    }
+}
+
+fn usage(usage: &store::Usage) -> api::Usage {
+    api::Usage { used_bytes: usage.used, exclusive_bytes: usage.exclusive }
 }
 
 /// The parts of the GetStatistics response that come from the data threads and Raft.
@@ -213,13 +211,6 @@ fn volume(
 }
 
 fn io(counted: &IoStatistics) -> api::IoStatistics {
-    let operation = |counts: &Counts| api::OperationStatistics {
-        count: counts.buckets.iter().sum(),
-        errors: counts.errors,
-        bytes: counts.bytes,
-        seconds: counts.time.as_secs_f64(),
-        buckets: counts.buckets.into(),
-    };
     api::IoStatistics {
         read: Some(operation(&counted.read)),
         write: Some(operation(&counted.write)),
@@ -227,5 +218,15 @@ fn io(counted: &IoStatistics) -> api::IoStatistics {
         discard: Some(operation(&counted.discard)),
         in_flight: counted.in_flight,
         oldest_seconds: counted.oldest.as_secs_f64(),
+    }
+}
+
+fn operation(counts: &Counts) -> api::OperationStatistics {
+    api::OperationStatistics {
+        count: counts.buckets.iter().sum(),
+        errors: counts.errors,
+        bytes: counts.bytes,
+        seconds: counts.time.as_secs_f64(),
+        buckets: counts.buckets.into(),
     }
 }

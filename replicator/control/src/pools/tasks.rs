@@ -6,7 +6,7 @@ use super::part::Pools;
 use super::remove::drop_record;
 use super::{catalog, epochs, features, free_space, growth, orphans, reconcile, reopen, scrub};
 use core::time::Duration;
-use metadata::PoolMode;
+use metadata::{Location, PoolMode, State};
 use runtime::{JoinError, JoinSet, timeout};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,17 +78,14 @@ async fn follow_record(pools: Arc<Pools>) {
             let unlisted =
                 disk.as_ref().is_none_or(|disk| matches!(disk.origin, Origin::Unlisted(_)));
             match (disk, pool) {
+                // Each pool is looked for only once.
                 (None, Some(pool)) if sought.insert(pool.id) => {
                     pools.disks.insert_recorded(&pool).await;
                 }
                 (disk, Some(pool)) if unlisted => {
-                    let at = node.location(pool.id);
-                    let drained = state
-                        .pool(at)
-                        .is_some_and(|record| record.mode == PoolMode::Draining)
-                        && state.replicas_in(at).all(|(_, replica)| !state.blocks_removal(replica))
-                        && state.check_pool_removal(at).is_ok();
-                    if drained && let Err(error) = drop_record(&pools, pool.id, disk).await {
+                    if is_drained(&state, node.location(pool.id))
+                        && let Err(error) = drop_record(&pools, pool.id, disk).await
+                    {
                         tracing::warn!(pool = %pool.id, %error, "a drained pool is not removed yet");
                     }
                 }
@@ -103,4 +100,11 @@ async fn follow_record(pools: Arc<Pools>) {
             return;
         }
     }
+}
+
+/// Whether the pool `at` is draining, and nothing is left that keeps it from being removed.
+fn is_drained(state: &State, at: Location) -> bool {
+    state.pool(at).is_some_and(|record| record.mode == PoolMode::Draining)
+        && state.replicas_in(at).all(|(_, replica)| !state.blocks_removal(replica))
+        && state.check_pool_removal(at).is_ok()
 }

@@ -42,8 +42,8 @@ impl MetaHandle {
     /// Proposes a command and waits until it is applied here.
     ///
     /// # Errors
-    /// [`ProposeError`]; after `Dropped`, `Timeout` and `Shutdown` the outcome is unknown, and the
-    /// same command may be proposed again.
+    /// After `NotLeader` and `Busy` nothing was proposed. After `Dropped`, `Timeout` and `Shutdown` the
+    /// outcome is unknown, and the same command may be proposed again.
     pub async fn propose(&self, command: Command) -> Result<(u64, Outcome), ProposeError> {
         let (sender, receiver) = oneshot::channel();
         self.send(Request::Propose(Box::new(command), sender))?;
@@ -52,9 +52,6 @@ impl MetaHandle {
 
     /// Returns an index such that a state applied up to it contains everything committed before
     /// this call (R6). Leader only; follow it with [`Self::wait_applied`].
-    ///
-    /// # Errors
-    /// [`ProposeError`]; nothing was changed.
     pub async fn read_index(&self) -> Result<u64, ProposeError> {
         let (sender, receiver) = oneshot::channel();
         self.send(Request::ReadIndex(sender))?;
@@ -135,7 +132,7 @@ impl MetaHandle {
     /// Durably replaces the log with `state`; see [`Input::Reset`].
     ///
     /// # Errors
-    /// [`ProposeError`]; after `Timeout` the outcome is unknown.
+    /// After `Busy` the log is unchanged. After `Timeout` and `Shutdown` it may have been replaced.
     pub async fn reset(&self, state: State) -> Result<(), ProposeError> {
         let mut status = self.watch_status();
         let index = state.applied;
@@ -179,7 +176,7 @@ impl MetaHandle {
     /// Changes the Raft membership by one node. Returns the index at which the change takes effect.
     ///
     /// # Errors
-    /// [`ChangeError`]; `InProgress` and `NotCaughtUp` can be retried.
+    /// `InProgress` and `NotCaughtUp` can be retried.
     pub async fn change_membership(&self, change: Change) -> Result<u64, ChangeError> {
         let (sender, receiver) = oneshot::channel();
         self.send(Request::Change(change, sender))?;
@@ -188,9 +185,6 @@ impl MetaHandle {
 
     /// If this node is the leader, starts a transfer to the voter `to`. [`Self::watch_status`]
     /// shows the result.
-    ///
-    /// # Errors
-    /// [`ProposeError::Busy`] or [`ProposeError::Shutdown`].
     pub fn transfer_leadership(&self, to: NodeId) -> Result<(), ProposeError> {
         self.send(Request::Step(Input::TransferLeadership(to)))
     }

@@ -45,9 +45,6 @@ impl<L: LogStore, A: AppliedStore> Member<L, A> {
     /// Applies all entries that are known to be committed. The cached state may be old, and the
     /// pools' identities are checked against it (R11). `writing_since` tells when the write to the
     /// log that is in progress began.
-    ///
-    /// # Errors
-    /// The driver has failed.
     pub fn new(
         mut driver: Driver<L, A>,
         writing_since: watch::Receiver<Option<Instant>>,
@@ -101,9 +98,6 @@ impl<L: LogStore, A: AppliedStore> Member<L, A> {
 
     /// Passes a request to the driver, and returns the ticket that its answer will have, if any.
     /// [`Request::Stop`] is meant for the host, and has no effect here.
-    ///
-    /// # Errors
-    /// The driver has failed.
     pub fn take(&mut self, request: Request) -> Result<Option<u64>, DriverError> {
         let ticket = self.last_ticket + 1;
         let (input, waiter) = match request {
@@ -126,9 +120,6 @@ impl<L: LogStore, A: AppliedStore> Member<L, A> {
     }
 
     /// Syncs the log once for all requests so far, publishes the state, and returns their outputs.
-    ///
-    /// # Errors
-    /// The driver has failed.
     pub fn flush(&mut self) -> Result<Vec<Output>, DriverError> {
         self.driver.flush(&mut self.out)?;
         self.publish();

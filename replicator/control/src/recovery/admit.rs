@@ -4,12 +4,14 @@ use super::approvals::Approval;
 use super::part::Recovery;
 use crate::access::Caller;
 use crate::leader::change_membership;
+use crate::node::Node;
 use crate::status::{denied, propose_status};
 use client::api::RejoinRequest;
 use core::time::Duration;
 use metadata::{Change, Command, NodeInfo, Position, State, generation};
 use std::sync::Arc;
 use tonic::Status;
+use types::NodeId;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -48,12 +50,7 @@ pub(crate) async fn admit(
         // A node with replicas of its own has the wrong disk, and reports that once it has a state.
         Some(owner) if state.replicas_on(id).next().is_none() => {
             check_replacement(recovery, caller, &info, owner).await?;
-            for fence in policy::fence::for_removal(&state, owner.node) {
-                node.proposer.decide(fence, COMMAND_TIMEOUT).await?;
-            }
-            change_membership(node, Change::Remove(owner.node)).await?;
-            let replace = Command::ReplaceNode { old: owner.node, new: info };
-            node.proposer.decide(replace, COMMAND_TIMEOUT).await?;
+            replace_node(node, &state, owner.node, info).await?;
         }
         _ if state.nodes.contains_key(&id) => {}
         _ => drop(node.proposer.decide(Command::RegisterNode(info), COMMAND_TIMEOUT).await?),
@@ -63,6 +60,21 @@ pub(crate) async fn admit(
     }
     node.proposer.decide(Command::Rejoin { node: id, rolled_back, boots }, COMMAND_TIMEOUT).await?;
     Ok(node.meta.state())
+}
+
+/// Fences the volumes of the node `old`, removes it from Raft, and records `new` in its place.
+async fn replace_node(
+    node: &Node,
+    state: &State,
+    old: NodeId,
+    new: NodeInfo,
+) -> Result<(), Status> {
+    for fence in policy::fence::for_removal(state, old) {
+        node.proposer.decide(fence, COMMAND_TIMEOUT).await?;
+    }
+    change_membership(node, Change::Remove(old)).await?;
+    node.proposer.decide(Command::ReplaceNode { old, new }, COMMAND_TIMEOUT).await?;
+    Ok(())
 }
 
 /// Fails if `state` lacks entries that the caller's catalogs have, unless each replica in its pools is

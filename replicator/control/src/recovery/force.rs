@@ -12,7 +12,7 @@ use client::api::{RecoverClusterRequest, RecoveredVolume, RecoveryPlan, VolumeFa
 use core::net::SocketAddr;
 use core::time::Duration;
 use futures::future::join_all;
-use metadata::NodeInfo;
+use metadata::{NodeInfo, State};
 use policy::recovery::{Fate, Inventory, Plan, VolumePlan};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
@@ -36,19 +36,7 @@ pub(crate) async fn recover_cluster(
     }
     let running = survivors(recovery).await?;
     if !keep.is_empty() {
-        let mut nodes = running.iter().map(|survivor| &survivor.info);
-        let kept = nodes.find(|info| info.name == keep || info.node.to_string() == keep);
-        let kept = kept.and_then(|info| Some((info.node, info.control_address.parse().ok()?)));
-        let (id, address) =
-            kept.ok_or_else(|| invalid("keep", &keep, "the name or id of a running node"))?;
-        if id != node.config.node {
-            // The administrator must ask that node directly, because this one has no right to.
-            let mut redirect = Status::failed_precondition(format!(
-                "only {keep} itself can keep its side; add it to the endpoints"
-            ));
-            redirect.metadata_mut().insert(client::LEADER_ADDRESS, address);
-            return Err(redirect);
-        }
+        check_is_kept(node, &running, &keep)?;
     }
     let request = policy::recovery::Request {
         keep: !keep.is_empty(),
@@ -73,6 +61,24 @@ pub(crate) async fn recover_cluster(
     Ok(shown)
 }
 
+/// Fails unless `keep` is the name or id of this node. For another running node, the error is a redirect.
+fn check_is_kept(node: &Node, running: &[Inventory], keep: &str) -> Result<(), Status> {
+    let mut nodes = running.iter().map(|survivor| &survivor.info);
+    let kept = nodes.find(|info| info.name == keep || info.node.to_string() == keep);
+    let kept = kept.and_then(|info| Some((info.node, info.control_address.parse().ok()?)));
+    let (id, address) =
+        kept.ok_or_else(|| invalid("keep", keep, "the name or id of a running node"))?;
+    if id == node.config.node {
+        return Ok(());
+    }
+    // The administrator must ask that node directly, because this one has no right to.
+    let mut redirect = Status::failed_precondition(format!(
+        "only {keep} itself can keep its side; add it to the endpoints"
+    ));
+    redirect.metadata_mut().insert(client::LEADER_ADDRESS, address);
+    Err(redirect)
+}
+
 /// All that this node knows about the cluster.
 pub(crate) async fn inventory(recovery: &Recovery) -> Inventory {
     let raft = recovery.node.meta.raft_status();
@@ -80,11 +86,11 @@ pub(crate) async fn inventory(recovery: &Recovery) -> Inventory {
     let mut pools = Vec::new();
     let mut catalogs = BTreeMap::new();
     let mut replicas = BTreeMap::new();
-    for (pool, catalog, present) in catalog::read_all(&recovery.pools).await {
-        if catalog.applied > 0 {
-            catalogs.insert(pool.id, catalog);
+    for (pool, contents) in catalog::read_all(&recovery.pools).await {
+        if contents.catalog.applied > 0 {
+            catalogs.insert(pool.id, contents.catalog);
         }
-        replicas.insert(pool.id, present);
+        replicas.insert(pool.id, contents.replicas);
         pools.push(pool);
     }
     Inventory {
@@ -131,64 +137,63 @@ async fn survivors(recovery: &Recovery) -> Result<Vec<Inventory>, Status> {
             found.sort_by_key(|survivor| survivor.info.node);
             return Ok(found);
         }
-        let ask = |address| async move {
-            (address, node.client_at(address, INVENTORY_TIMEOUT).get_inventory().await)
-        };
-        for (address, answer) in join_all(new.into_iter().map(ask)).await {
-            // A node that answers is not absent, and may be part of a working quorum.
-            let refuse = |why: String| {
-                Status::failed_precondition(format!(
-                    "the node at {address} is running, so run this command there: {why}"
-                ))
-            };
-            match answer {
-                Ok(answer) => found
-                    .push(metadata::decode(&answer.inventory).map_err(|e| refuse(e.to_string()))?),
-                Err(error) if error.code() == tonic::Code::PermissionDenied => {
-                    return Err(refuse(error.message()));
-                }
-                Err(_) => {}
-            }
+        for answer in join_all(new.into_iter().map(|address| inventory_at(node, address))).await {
+            found.extend(answer?);
         }
     }
 }
 
+/// Asks the node at `address` for its inventory; `None` if it is absent. A node that refuses, or whose answer
+/// cannot be read, is an error: it is not absent, and may be part of a working quorum.
+async fn inventory_at(node: &Node, address: SocketAddr) -> Result<Option<Inventory>, Status> {
+    let why = match node.client_at(address, INVENTORY_TIMEOUT).get_inventory().await {
+        Ok(answer) => match metadata::decode(&answer.inventory) {
+            Ok(inventory) => return Ok(Some(inventory)),
+            Err(error) => error.to_string(),
+        },
+        Err(error) if error.code() == tonic::Code::PermissionDenied => error.message(),
+        Err(_) => return Ok(None),
+    };
+    Err(Status::failed_precondition(format!(
+        "the node at {address} is running, so run this command there: {why}"
+    )))
+}
+
 fn describe(Plan { state, volumes, superseded }: &Plan) -> RecoveryPlan {
-    let names = |down| {
-        let nodes = state.nodes.values().filter(|node| state.is_down(node.node) == down);
-        nodes.map(|node| node.name.clone()).filter(|name| !superseded.contains(name)).collect()
-    };
-    let volume = |plan: &VolumePlan| {
-        let record = state.volumes.get(&plan.volume)?;
-        let members =
-            record.isr.iter().filter_map(|id| state.nodes.get(&record.replicas.get(id)?.node));
-        let fate = match plan.fate {
-            Fate::Intact => VolumeFate::Intact,
-            Fate::Unproved => VolumeFate::Unproved,
-            Fate::Unavailable => VolumeFate::Unavailable,
-        };
-        Some(RecoveredVolume {
-            volume_id: record.volume.to_string(),
-            name: record.name.clone(),
-            claim: record.claim.clone(),
-            size_bytes: record.size,
-            fate: fate.into(),
-            in_sync_nodes: Vec::from_iter(BTreeSet::from_iter(
-                members.map(|node| node.name.clone()),
-            )),
-            snapshots: state
-                .snapshots_of(record.volume)
-                .filter(|snapshot| snapshot.is_visible())
-                .count() as u32,
-            notes: plan.notes.iter().map(|note| named(state, note).into_owned()).collect(),
-        })
-    };
-    let mut volumes: Vec<_> = volumes.iter().filter_map(volume).collect();
-    volumes.sort_by(|a, b| a.name.cmp(&b.name));
-    RecoveryPlan {
-        running_nodes: names(false),
-        absent_nodes: names(true),
-        superseded_nodes: superseded.clone(),
-        volumes,
+    let mut running_nodes = Vec::new();
+    let mut absent_nodes = Vec::new();
+    for node in state.nodes.values().filter(|node| !superseded.contains(&node.name)) {
+        if state.is_down(node.node) {
+            absent_nodes.push(node.name.clone());
+        } else {
+            running_nodes.push(node.name.clone());
+        }
     }
+    let mut volumes: Vec<_> =
+        volumes.iter().filter_map(|plan| describe_volume(state, plan)).collect();
+    volumes.sort_by(|a, b| a.name.cmp(&b.name));
+    RecoveryPlan { running_nodes, absent_nodes, superseded_nodes: superseded.clone(), volumes }
+}
+
+fn describe_volume(state: &State, plan: &VolumePlan) -> Option<RecoveredVolume> {
+    let record = state.volumes.get(&plan.volume)?;
+    let members =
+        record.isr.iter().filter_map(|id| state.nodes.get(&record.replicas.get(id)?.node));
+    let in_sync_nodes: BTreeSet<_> = members.map(|node| node.name.clone()).collect();
+    let snapshots = state.snapshots_of(record.volume).filter(|snapshot| snapshot.is_visible());
+    let fate = match plan.fate {
+        Fate::Intact => VolumeFate::Intact,
+        Fate::Unproved => VolumeFate::Unproved,
+        Fate::Unavailable => VolumeFate::Unavailable,
+    };
+    Some(RecoveredVolume {
+        volume_id: record.volume.to_string(),
+        name: record.name.clone(),
+        claim: record.claim.clone(),
+        size_bytes: record.size,
+        fate: fate.into(),
+        in_sync_nodes: in_sync_nodes.into_iter().collect(),
+        snapshots: snapshots.count() as u32,
+        notes: plan.notes.iter().map(|note| named(state, note).into_owned()).collect(),
+    })
 }

@@ -11,7 +11,7 @@ use client::api::ClusterView;
 use core::net::SocketAddr;
 use core::time::Duration;
 use futures::future::join_all;
-use metadata::Lineage;
+use metadata::{Lineage, State};
 use runtime::{Instant, sleep};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,6 +23,13 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The other side of a split brain counts as switched off after this long without an answer.
 const SPLIT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A node that was recovered separately from this one.
+struct Conflict {
+    lineage: Lineage,
+    /// The end of the last round of probes in which it answered.
+    seen: Instant,
+}
 
 /// The lineage of this node's data.
 pub(crate) async fn lineage(recovery: &Recovery) -> Lineage {
@@ -45,12 +52,12 @@ pub(super) async fn watch_generation(recovery: Arc<Recovery>) {
             clients.entry(address).or_insert_with(|| node.client_at(address, PROBE_TIMEOUT));
         }
         let found = join_all(clients.values().map(|client| probe(&recovery, client))).await;
-        for (name, theirs) in found.into_iter().flatten() {
-            conflicts.insert(name, (theirs, Instant::now()));
+        for (name, lineage) in found.into_iter().flatten() {
+            conflicts.insert(name, Conflict { lineage, seen: Instant::now() });
         }
         let ours = lineage(&recovery).await;
-        conflicts.retain(|_, (theirs, seen)| {
-            ours.conflicts_with(theirs) && seen.elapsed() < SPLIT_TIMEOUT
+        conflicts.retain(|_, conflict| {
+            ours.conflicts_with(&conflict.lineage) && conflict.seen.elapsed() < SPLIT_TIMEOUT
         });
         recovery.split_from.send_replace(conflicts.keys().cloned().collect());
         sleep(crate::clock::until_next(PROBE_INTERVAL)).await;
@@ -61,15 +68,21 @@ fn unheard(recovery: &Recovery) -> BTreeSet<SocketAddr> {
     let node = &recovery.node;
     let state = node.meta.state();
     let leader = node.meta.raft_status().leader;
-    let unheard = |id: NodeId| match leader {
+    let known = known_addresses(node, &state.nodes).into_iter();
+    let unheard = known.filter(|(id, _)| is_unheard(recovery, &state, leader, *id));
+    unheard.map(|(_, address)| address).collect()
+}
+
+/// Whether this node has no sign that node `id` follows the same `leader`. Only the leader receives
+/// heartbeats, so a follower relies on the state for as long as it reaches the leader itself.
+fn is_unheard(recovery: &Recovery, state: &State, leader: Option<NodeId>, id: NodeId) -> bool {
+    match leader {
         None => true,
-        Some(leader) if leader == node.config.node => {
+        Some(leader) if leader == recovery.node.config.node => {
             recovery.heartbeats.silence(id).is_none_or(|time| time > PROBE_INTERVAL)
         }
         Some(_) => state.is_down(id) || !recovery.heartbeat.reaches_leader(),
-    };
-    let known = known_addresses(node, &state.nodes).into_iter();
-    known.filter(|(id, _)| unheard(*id)).map(|(_, address)| address).collect()
+    }
 }
 
 /// Yields to the node of `client` if it has superseded this one. Returns its name and its lineage

@@ -63,7 +63,6 @@ pub(super) async fn rejoin_when_suspended(recovery: Arc<Recovery>) {
 
 async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
     let node = &recovery.node;
-    let internal = |error: metadata::CodecError| Status::internal(error.to_string());
     let catalogs = catalog::all(&recovery.pools).await;
     let positions: Vec<_> = catalogs.iter().map(Catalog::position).collect();
     let own_state = node.meta.state();
@@ -71,9 +70,9 @@ async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
     let may_rewind =
         catalogs.iter().all(|catalog| policy::catalog::may_rewind(&own_state, last_index, catalog));
     let request = RejoinRequest {
-        catalogs: metadata::encode(&positions).map_err(internal)?,
+        catalogs: metadata::encode(&positions).map_err(codec_status)?,
         may_rewind,
-        info: metadata::encode(&recovery.pools.node_info()).map_err(internal)?,
+        info: metadata::encode(&recovery.pools.node_info()).map_err(codec_status)?,
         term: node.meta.raft_status().term,
         generation: lineage(recovery).await.generation(),
         rolled_back: reason == Suspension::RolledBack,
@@ -91,8 +90,12 @@ async fn rejoin(recovery: &Recovery, reason: Suspension) -> Result<(), Status> {
     Versions::SUPPORTED
         .check_encoded(&answer.state)
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
-    let state: State = metadata::decode(&answer.state).map_err(internal)?;
+    let state: State = metadata::decode(&answer.state).map_err(codec_status)?;
     let rewindable = if may_rewind { positions.as_slice() } else { &[] };
     catalog::rewind(&recovery.pools, rewindable, &state.position()).await?;
     node.meta.reset(state).await.map_err(|error| Status::unavailable(error.to_string()))
+}
+
+fn codec_status(error: metadata::CodecError) -> Status {
+    Status::internal(error.to_string())
 }

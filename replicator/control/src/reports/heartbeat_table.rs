@@ -19,6 +19,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 use types::{Instant, NodeId, SnapshotId, VolumeId};
 
+/// The free space and the reserve of a pool, in bytes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PoolSpace {
+    pub(crate) free: u64,
+    pub(crate) reserve: u64,
+}
+
 /// A thread-safe [`policy::leader::HeartbeatTable`] that supplies the clock.
 pub(crate) struct Heartbeats {
     inner: Mutex<policy::leader::HeartbeatTable>,
@@ -120,12 +127,16 @@ impl Heartbeats {
     /// The volumes that their attached nodes reported as failed.
     pub(crate) fn failed_volumes(&self, state: &State) -> BTreeSet<VolumeId> {
         let failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        let attached = |id: &VolumeId| state.volumes.get(id)?.attachment.attached_node();
-        failed
-            .iter()
-            .flat_map(|(node, ids)| ids.iter().filter(move |id| attached(id) == Some(*node)))
-            .copied()
-            .collect()
+        let mut volumes = BTreeSet::new();
+        for (node, ids) in failed.iter() {
+            for id in ids {
+                let record = state.volumes.get(id);
+                if record.is_some_and(|record| record.attachment.attached_node() == Some(*node)) {
+                    volumes.insert(*id);
+                }
+            }
+        }
+        volumes
     }
 
     /// Records the volumes on which all I/O fails on `node`.
@@ -151,17 +162,17 @@ impl Heartbeats {
         self.inner().lags(node, crate::clock::boottime());
     }
 
-    /// Marks `snapshot` as being taken or cloned by this leader, until the guard is dropped; see
+    /// Marks `snapshot` as being taken or cloned by this leader, until the result is dropped; see
     /// [`policy::leader::HeartbeatTable::begin_snapshot`].
-    pub(crate) fn own(&self, snapshot: SnapshotId) -> SnapshotGuard<'_> {
+    pub(crate) fn protect(&self, snapshot: SnapshotId) -> SnapshotProtection<'_> {
         self.inner().begin_snapshot(snapshot);
-        SnapshotGuard { heartbeats: self, snapshot }
+        SnapshotProtection { heartbeats: self, snapshot }
     }
 
-    /// The free bytes and the reserve that were last reported to this leader, or zeros.
+    /// What was last reported to this leader about a pool.
     #[must_use]
-    pub(crate) fn space(&self, at: Location) -> (u64, u64) {
-        self.inner().pool(at).map_or((0, 0), |pool| (pool.free, pool.reserve))
+    pub(crate) fn space(&self, at: Location) -> Option<PoolSpace> {
+        self.inner().pool(at).map(|pool| PoolSpace { free: pool.free, reserve: pool.reserve })
     }
 
     /// Whether a pool was last reported as full.
@@ -228,13 +239,13 @@ impl Heartbeats {
     }
 }
 
-/// See [`Heartbeats::own`].
-pub(crate) struct SnapshotGuard<'r> {
+/// Keeps the leader's loop from aborting or deleting a snapshot; see [`Heartbeats::protect`].
+pub(crate) struct SnapshotProtection<'r> {
     heartbeats: &'r Heartbeats,
     snapshot: SnapshotId,
 }
 
-impl Drop for SnapshotGuard<'_> {
+impl Drop for SnapshotProtection<'_> {
     fn drop(&mut self) {
         self.heartbeats.inner().end_snapshot(self.snapshot);
     }

@@ -49,17 +49,18 @@ impl JobReports {
 
 /// Converts reports from the network. Those that this release cannot read are skipped.
 pub(crate) fn parse(reports: &[JobReport]) -> Reports {
-    let one = |report: &JobReport| {
-        let subject = match report.subject.as_ref()? {
-            Reported::ReplicaId(id) => Subject::Replica(id.parse().ok()?),
-            Reported::VolumeId(id) => Subject::Volume(id.parse().ok()?),
-            Reported::PoolId(id) => Subject::Pool(id.parse().ok()?),
-            Reported::Schedule(name) => Subject::Schedule(one_line(name)),
-            Reported::Claim(name) => Subject::Claim(one_line(name)),
-        };
-        Some((subject, Report { done: report.done, last_error: one_line(&report.last_error) }))
+    reports.iter().filter_map(parse_one).collect()
+}
+
+fn parse_one(report: &JobReport) -> Option<(Subject, Report)> {
+    let subject = match report.subject.as_ref()? {
+        Reported::ReplicaId(id) => Subject::Replica(id.parse().ok()?),
+        Reported::VolumeId(id) => Subject::Volume(id.parse().ok()?),
+        Reported::PoolId(id) => Subject::Pool(id.parse().ok()?),
+        Reported::Schedule(name) => Subject::Schedule(one_line(name)),
+        Reported::Claim(name) => Subject::Claim(one_line(name)),
     };
-    reports.iter().filter_map(one).collect()
+    Some((subject, Report { done: report.done, last_error: one_line(&report.last_error) }))
 }
 
 fn one_line(text: &str) -> String {

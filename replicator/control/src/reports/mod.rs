@@ -10,7 +10,7 @@ mod volume_space;
 use client::api::{BrokenPath, Link};
 use tokio::sync::watch;
 
-pub(crate) use heartbeat_table::{Heartbeats, SnapshotGuard};
+pub(crate) use heartbeat_table::{Heartbeats, SnapshotProtection};
 pub(crate) use job_reports::JobReports;
 pub(crate) use volume_space::VolumeSpaces;
 

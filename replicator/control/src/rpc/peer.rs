@@ -38,6 +38,13 @@ const MAX_RESTART_GRACE: Duration = Duration::from_secs(60);
 /// How often the sender of a Raft stream is checked again. It may have been accepted for lack of a leader.
 const MEMBER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The answer to a command that is already superseded, and so need not enter the log.
+struct Superseded {
+    /// The applied index of the state that shows it.
+    index: u64,
+    refused: Refused,
+}
+
 /// Serves [`Peer`].
 pub(crate) struct PeerService(pub(super) Handles);
 
@@ -90,14 +97,13 @@ impl PeerService {
         refused
     }
 
-    /// Fails if `caller` may not propose `command`. If the command is already superseded, returns
-    /// the applied index and the refusal, so that it need not enter the log.
+    /// Fails if `caller` may not propose `command`. Returns `None` if the command is to be proposed.
     async fn authorize(
         &self,
         caller: &Caller,
         command: &Command,
         mandate: &str,
-    ) -> Result<Option<(u64, Refused)>, Status> {
+    ) -> Result<Option<Superseded>, Status> {
         let Some(proposer) = caller.node() else { return Ok(None) };
         if denial(&self.0.node.meta.state(), proposer, command).is_none() {
             return Ok(None);
@@ -108,7 +114,8 @@ impl PeerService {
         let (what, detail) = match denial(&state, proposer, command) {
             None => return Ok(None),
             Some(Denial::Late { volume, current }) => {
-                return Ok(Some((state.applied, Refused::Superseded { volume, current })));
+                let refused = Refused::Superseded { volume, current };
+                return Ok(Some(Superseded { index: state.applied, refused }));
             }
             Some(Denial::LeaderOnly) => {
                 ("decide for the leader", format!("node {}", self.0.node.config.node))
@@ -160,16 +167,20 @@ pub(crate) fn of_this_cluster(
     meta: MetaHandle,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone {
     let here = here.to_string();
-    move |request| match request.metadata().get(CLUSTER) {
-        Some(cluster) if cluster.as_bytes() != here.as_bytes() => Err(Status::unavailable(
-            ErrorCode::ClusterMismatch.tag(format!("this is cluster {here}, not {cluster:?}")),
-        )),
-        _ => match request.metadata().get(GENERATION) {
-            Some(theirs) if *theirs != meta.state().lineage.generation().to_string() => Err(
-                Status::unavailable("a forced recovery has separated this node from the caller"),
-            ),
-            _ => Ok(request),
-        },
+    move |request| {
+        if let Some(cluster) = request.metadata().get(CLUSTER)
+            && cluster.as_bytes() != here.as_bytes()
+        {
+            let message = format!("this is cluster {here}, not {cluster:?}");
+            return Err(Status::unavailable(ErrorCode::ClusterMismatch.tag(message)));
+        }
+        if let Some(theirs) = request.metadata().get(GENERATION)
+            && *theirs != meta.state().lineage.generation().to_string()
+        {
+            let message = "a forced recovery has separated this node from the caller";
+            return Err(Status::unavailable(message));
+        }
+        Ok(request)
     }
 }
 
@@ -260,15 +271,7 @@ impl Peer for PeerService {
         }
         let (headers, _, ProposeRequest { command: bytes }) = request.into_parts();
         let mandate = headers.get(mandate::KEY).and_then(|value| value.to_str().ok());
-        // Decoding skips the fields of a later release, without which the command would do something else (R33).
-        let complete =
-            |command: &Command| metadata::encode(command).is_ok_and(|again| again == bytes);
-        let mut command = metadata::decode(&bytes).ok().filter(complete).ok_or_else(|| {
-            Status::invalid_argument(ErrorCode::VersionMismatch.tag(format!(
-                "the leader runs Holdfast {}, which cannot read this command",
-                metadata::RELEASE
-            )))
-        })?;
+        let mut command = decode_command(&bytes)?;
         if let Some(node) = caller.node()
             && let Command::RecordAction { message, .. } = &mut command
         {
@@ -277,7 +280,7 @@ impl Peer for PeerService {
         }
         let superseded = self.authorize(&caller, &command, mandate.unwrap_or_default()).await?;
         let (index, outcome) = match superseded {
-            Some((index, refused)) => (index, Err(refused)),
+            Some(Superseded { index, refused }) => (index, Err(refused)),
             None => self.0.node.meta.propose(command).await.map_err(|error| self.failed(&error))?,
         };
         Ok(Response::new(ProposeResponse { outcome: encoded(&outcome)?, index }))
@@ -420,6 +423,20 @@ impl Peer for PeerService {
         self.0.attacher.want(volume);
         Ok(Response::new(attach::yield_response(&self.0.attacher, volume).await))
     }
+}
+
+/// Decodes a proposed command, provided that it encodes to the same bytes again. Decoding skips the fields of
+/// a later release, without which the command would do something else (R33).
+fn decode_command(bytes: &[u8]) -> Result<Command, Status> {
+    if let Ok(command) = metadata::decode::<Command>(bytes)
+        && metadata::encode(&command).is_ok_and(|again| again == bytes)
+    {
+        return Ok(command);
+    }
+    Err(Status::invalid_argument(ErrorCode::VersionMismatch.tag(format!(
+        "the leader runs Holdfast {}, which cannot read this command",
+        metadata::RELEASE
+    ))))
 }
 
 fn encoded(value: &impl serde::Serialize) -> Result<Vec<u8>, Status> {

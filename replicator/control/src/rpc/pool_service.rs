@@ -64,7 +64,8 @@ impl pools_server::Pools for PoolService {
 
     async fn remove_pool(&self, request: Request<RemovePoolRequest>) -> Answer<RemovePoolResponse> {
         audit::about(&request, "pool", &request.get_ref().pool_id);
-        uninterrupted(pools::remove(Arc::clone(&self.pools), request.into_inner().pool_id)).await
+        let removal = pools::remove(Arc::clone(&self.pools), request.into_inner().pool_id);
+        uninterrupted(async move { Ok(removal.await?) }).await
     }
 }
 
@@ -97,5 +98,5 @@ async fn add(service: PoolService, request: AddPoolRequest) -> Result<api::Pool,
             )));
         }
     }
-    pools::add(&pools, path.as_ref(), class).await
+    Ok(pools::add(&pools, path.as_ref(), class).await?)
 }

@@ -11,6 +11,20 @@ use types::{ErrorCode, NodeId, VolumeId};
 /// Deadline of one SyncShare call. The client's node stops waiting for its csi-node earlier.
 const CALL_TIMEOUT: Duration = Duration::from_secs(6);
 
+/// Why a client's mount was not synced.
+#[derive(Debug, thiserror::Error)]
+enum SyncError {
+    #[error("the node is down")]
+    ClientDown,
+    #[error("the volume has no server")]
+    NoServer,
+    #[error("the leader is shutting down")]
+    Stopping,
+    /// The message of the client's node, or of the call to it.
+    #[error("{0}")]
+    Failed(String),
+}
+
 /// Asks all clients of `volume` at once. A client that fails or is down only causes a warning. Only the
 /// leader may call this.
 pub(crate) async fn sync_clients(node: &Node, attacher: &Attacher, volume: VolumeId) {
@@ -20,7 +34,7 @@ pub(crate) async fn sync_clients(node: &Node, attacher: &Attacher, volume: Volum
     let syncs = clients.iter().map(|client| async {
         tokio::select! {
             biased;
-            reason = becomes_impossible(node, volume, *client) => Err(reason.to_owned()),
+            reason = becomes_impossible(node, volume, *client) => Err(reason),
             result = sync(node, attacher, volume, *client) => result,
         }
     });
@@ -46,29 +60,31 @@ async fn sync(
     attacher: &Attacher,
     volume: VolumeId,
     client: NodeId,
-) -> Result<(), String> {
+) -> Result<(), SyncError> {
     if client == node.config.node {
-        return attacher.sync_share_mount(volume).await;
+        return attacher.sync_share_mount(volume).await.map_err(SyncError::Failed);
     }
-    let peer = node.peer(client, CALL_TIMEOUT).map_err(|status| status.message().to_owned())?;
-    peer.sync_share(&volume.to_string()).await.map_err(|error| error.message())
+    let peer = node
+        .peer(client, CALL_TIMEOUT)
+        .map_err(|status| SyncError::Failed(status.message().to_owned()))?;
+    peer.sync_share(&volume.to_string()).await.map_err(|error| SyncError::Failed(error.message()))
 }
 
 /// Completes with the reason when waiting for `client` is pointless.
-async fn becomes_impossible(node: &Node, volume: VolumeId, client: NodeId) -> &'static str {
+async fn becomes_impossible(node: &Node, volume: VolumeId, client: NodeId) -> SyncError {
     let mut applied = node.meta.watch();
     loop {
         applied.borrow_and_update();
         let state = node.meta.state();
         if state.is_down(client) {
-            return "the node is down";
+            return SyncError::ClientDown;
         }
         let server = state.volumes.get(&volume).and_then(|record| record.share.server);
         if server.is_none_or(|server| state.is_down(server.node)) {
-            return "the volume has no server";
+            return SyncError::NoServer;
         }
         if applied.changed().await.is_err() {
-            return "the leader is shutting down";
+            return SyncError::Stopping;
         }
     }
 }

@@ -30,7 +30,6 @@ impl Coordinator {
 
     /// Waits until all members have reached `barrier`; ABORTED if the group has failed or ended.
     pub(super) async fn arrive(&self, member: SnapshotId, barrier: Barrier) -> Result<(), Status> {
-        let aborted = || Status::aborted("the group snapshot was aborted");
         let mut progress = {
             let groups = self.groups();
             let progress = groups.get(&member).ok_or_else(aborted)?;
@@ -46,6 +45,10 @@ impl Coordinator {
         let is_open = decided.await.is_ok_and(|state| state.is_ok());
         if is_open { Ok(()) } else { Err(aborted()) }
     }
+}
+
+fn aborted() -> Status {
+    Status::aborted("the group snapshot was aborted")
 }
 
 /// One attempt to take a group snapshot.

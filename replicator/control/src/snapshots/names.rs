@@ -16,11 +16,10 @@ impl InFlight {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// # Errors
-    /// ABORTED while another call of that name is in flight.
-    pub(super) fn begin(&self, name: &str) -> Result<NameGuard<'_>, Status> {
+    /// Locks `name`; ABORTED while another call of that name is in flight.
+    pub(super) fn begin(&self, name: &str) -> Result<NameLock<'_>, Status> {
         if self.names().insert(name.to_owned()) {
-            return Ok(NameGuard { of: self, name: name.to_owned() });
+            return Ok(NameLock { of: self, name: name.to_owned() });
         }
         Err(Status::aborted(
             ErrorCode::ConcurrentOperation
@@ -30,12 +29,12 @@ impl InFlight {
 }
 
 /// The lock on a snapshot name; released on drop.
-pub(crate) struct NameGuard<'n> {
+pub(crate) struct NameLock<'n> {
     of: &'n InFlight,
     name: String,
 }
 
-impl Drop for NameGuard<'_> {
+impl Drop for NameLock<'_> {
     fn drop(&mut self) {
         self.of.names().remove(&self.name);
     }

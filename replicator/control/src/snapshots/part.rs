@@ -1,7 +1,7 @@
 //! The state and the handles of this part.
 
 use super::barriers::Coordinator;
-use super::names::{InFlight, NameGuard};
+use super::names::{InFlight, NameLock};
 use crate::attach::Attacher;
 use crate::node::Node;
 use crate::reports::Heartbeats;
@@ -34,11 +34,11 @@ impl Snapshots {
         })
     }
 
-    /// Keeps other calls from taking a snapshot of this name, until the guard is dropped.
+    /// Keeps other calls from taking a snapshot of this name, until the lock is dropped.
     ///
     /// # Errors
     /// ABORTED while another call has the name.
-    pub(crate) fn lock_name(&self, name: &str) -> Result<NameGuard<'_>, Status> {
+    pub(crate) fn lock_name(&self, name: &str) -> Result<NameLock<'_>, Status> {
         self.names.begin(name)
     }
 

@@ -4,7 +4,7 @@
 use super::part::Snapshots;
 use super::take::{Visibility, take};
 use crate::node::new_replica;
-use crate::reports::SnapshotGuard;
+use crate::reports::SnapshotProtection;
 use core::time::Duration;
 use metadata::{Location, NewReplica};
 use policy::family::Seed;
@@ -18,13 +18,13 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 const RETRIES: u32 = 5;
 
-/// A new replica of `volume` in pool `at`. The guard must be kept until the replica has been proposed.
-/// Without a seed the replica starts empty, because redundancy comes before sharing.
+/// A new replica of `volume` in pool `at`. The protection of its seed must be kept until the replica has been
+/// proposed. Without a seed the replica starts empty, because redundancy comes before sharing.
 pub(crate) async fn additional_replica(
     snapshots: &Snapshots,
     volume: VolumeId,
     at: Location,
-) -> (NewReplica, Option<SnapshotGuard<'_>>) {
+) -> (NewReplica, Option<SnapshotProtection<'_>>) {
     let empty = new_replica(at);
     let state = snapshots.node.meta.state();
     let seed = state.volumes.get(&volume).and_then(|record| {
@@ -38,7 +38,9 @@ pub(crate) async fn additional_replica(
         Some(Seed::Relative(relative)) => relative,
     };
     match with_retries(|| take(snapshots, relative, &Visibility::Hidden)).await {
-        Ok((snapshot, guard)) => (NewReplica { seed: Some(snapshot), ..empty }, Some(guard)),
+        Ok((snapshot, protection)) => {
+            (NewReplica { seed: Some(snapshot), ..empty }, Some(protection))
+        }
         Err(status) => {
             tracing::warn!(%volume, %relative, error = status.message(), "a new replica will not share its relative's data");
             snapshots.heartbeats.record_failed_seed(relative);

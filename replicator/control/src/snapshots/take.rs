@@ -5,9 +5,10 @@
 //! leader may propose to abort it, and the first in the log wins. The replicas' nodes remove what
 //! an aborted attempt left behind ([`policy::pool`]).
 
+use super::barriers::Attempt;
 use super::part::Snapshots;
 use crate::attach;
-use crate::reports::SnapshotGuard;
+use crate::reports::SnapshotProtection;
 use crate::shares;
 use crate::status::CommandError;
 use core::time::Duration;
@@ -45,16 +46,16 @@ pub(crate) fn check_slots(
     ))))
 }
 
-/// Takes a snapshot, or finds the ready one of that name. While the guard lives, the snapshot is
+/// Takes a snapshot, or finds the ready one of that name. While the protection lives, the snapshot is
 /// not garbage-collected as unreferenced.
 pub(crate) async fn take<'s>(
     snapshots: &'s Snapshots,
     volume: VolumeId,
     wanted: &Visibility<'_>,
-) -> Result<(SnapshotId, SnapshotGuard<'s>), Status> {
+) -> Result<(SnapshotId, SnapshotProtection<'s>), Status> {
     let snapshot = SnapshotId(runtime::new_uuid());
-    let own = snapshots.heartbeats.own(snapshot);
-    Ok((attempt(snapshots, volume, snapshot, wanted, None).await?, own))
+    let protection = snapshots.heartbeats.protect(snapshot);
+    Ok((attempt(snapshots, volume, snapshot, wanted, None).await?, protection))
 }
 
 /// Takes snapshots of different `volumes` at one moment (docs/decisions/0081-group-snapshots.md).
@@ -65,29 +66,35 @@ pub(crate) async fn take_group(
     volumes: &[VolumeId],
 ) -> Result<GroupSnapshotId, Status> {
     let members: Vec<_> = volumes.iter().map(|_| SnapshotId(runtime::new_uuid())).collect();
-    let _own: Vec<_> = members.iter().map(|member| snapshots.heartbeats.own(*member)).collect();
+    let _protections: Vec<_> =
+        members.iter().map(|member| snapshots.heartbeats.protect(*member)).collect();
     let barriers = &snapshots.coordinator.begin(&members);
     let here = snapshots.node.config.node;
     let coordinator = if planted(Bug::GroupWithoutBarriers) { None } else { Some(here) };
-    let take = |(volume, snapshot): (VolumeId, SnapshotId)| async move {
-        if let Err(status) =
-            attempt(snapshots, volume, snapshot, &Visibility::Hidden, coordinator).await
-        {
-            barriers.fail(Status::new(
-                status.code(),
-                format!("{} (volume {volume})", status.message()),
-            ));
-        }
-    };
-    join_all(volumes.iter().copied().zip(members.clone()).map(take)).await;
+    let attempts = volumes.iter().zip(&members).map(|(volume, snapshot)| {
+        take_member(snapshots, barriers, *volume, *snapshot, coordinator)
+    });
+    join_all(attempts).await;
     barriers.result()?;
     let group = GroupSnapshotId(runtime::new_uuid());
-    snapshots
-        .node
-        .proposer
-        .propose(Command::CommitGroup { group, name: name.into(), members }, COMMAND_TIMEOUT)
-        .await?;
+    let commit = Command::CommitGroup { group, name: name.into(), members };
+    snapshots.node.proposer.propose(commit, COMMAND_TIMEOUT).await?;
     Ok(group)
+}
+
+/// Takes one member of a group. A failure is recorded in `barriers`, which aborts the other members.
+async fn take_member(
+    snapshots: &Snapshots,
+    barriers: &Attempt<'_>,
+    volume: VolumeId,
+    snapshot: SnapshotId,
+    coordinator: Option<NodeId>,
+) {
+    let taken = attempt(snapshots, volume, snapshot, &Visibility::Hidden, coordinator).await;
+    if let Err(status) = taken {
+        let message = format!("{} (volume {volume})", status.message());
+        barriers.fail(Status::new(status.code(), message));
+    }
 }
 
 /// Returns `snapshot` once it is ready, or the existing snapshot of the wanted name.
@@ -118,12 +125,8 @@ async fn attempt(
         return Ok(snapshot);
     };
     // The snapshot may have been taken although the response was lost. Raft has the outcome.
-    match snapshots
-        .node
-        .proposer
-        .propose(Command::AbortSnapshot { snapshot }, COMMAND_TIMEOUT)
-        .await
-    {
+    let abort = Command::AbortSnapshot { snapshot };
+    match snapshots.node.proposer.propose(abort, COMMAND_TIMEOUT).await {
         Err(CommandError::Refused(Refused::SnapshotState { .. })) => Ok(snapshot),
         aborted => {
             tracing::warn!(node = %snapshots.node.config.node, %volume, %snapshot, error = status.message(), ?aborted, "the snapshot was not taken");

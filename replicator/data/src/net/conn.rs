@@ -210,13 +210,7 @@ impl Conn {
     }
 
     fn send_batch(&mut self, ring: &mut Ring) {
-        let mut bytes = 0;
-        let fits = |encoded: &&Encoded| {
-            let more = bytes < BATCH_BYTES;
-            bytes += encoded.payload.as_ref().map_or(0, Buf::len);
-            more
-        };
-        let count = self.queue.iter().take(BATCH).take_while(fits).count();
+        let count = batch_len(&self.queue);
         let frames = &self.queue[..count];
         let bufs = match &mut self.tls {
             None => Some(plain(frames)),
@@ -268,22 +262,23 @@ impl Conn {
                     Err(_) => self.close(ring),
                 }
             }
-            _ => {
-                self.receiving = false;
-                let bytes = completion.result.unwrap_or(0) as usize;
-                match completion.buf {
-                    Some(buf) if self.tls.is_some() => {
-                        self.advance_tls(Some((buf, bytes)), ring, events);
-                    }
-                    Some(buf) => self.decoder.received(buf, bytes),
-                    None => {}
-                }
-                if bytes == 0 {
-                    self.close(ring);
-                }
-                self.decode(None, ring, events);
-            }
+            _ => self.received(completion, ring, events),
         }
+    }
+
+    fn received(&mut self, completion: Completion, ring: &mut Ring, events: &mut Vec<Event>) {
+        self.receiving = false;
+        // An error ends the connection just as the end of the stream does.
+        let bytes = completion.result.unwrap_or(0) as usize;
+        match completion.buf {
+            Some(buf) if self.tls.is_some() => self.advance_tls(Some((buf, bytes)), ring, events),
+            Some(buf) => self.decoder.received(buf, bytes),
+            None => {}
+        }
+        if bytes == 0 {
+            self.close(ring);
+        }
+        self.decode(None, ring, events);
     }
 
     /// Passes received bytes to TLS, or starts the handshake if there are none.
@@ -307,6 +302,7 @@ impl Conn {
             Ok(()) => {}
             Err(error) => {
                 events.push(Event::TlsError(error));
+                // Draining instead of closing lets the alert reach the peer.
                 self.queue.clear();
                 self.draining = true;
             }
@@ -407,6 +403,18 @@ impl Conn {
     pub(super) fn is_finished(&self) -> bool {
         self.closed && !self.connecting && !self.receiving && !self.sending
     }
+}
+
+/// How many frames from the front of `queue` go into one send. The frame that reaches [`BATCH_BYTES`] is
+/// still included, so no frame is too large.
+fn batch_len(queue: &[Encoded]) -> usize {
+    let mut count = 0;
+    let mut bytes = 0;
+    while count < queue.len().min(BATCH) && bytes < BATCH_BYTES {
+        bytes += queue[count].payload.as_ref().map_or(0, Buf::len);
+        count += 1;
+    }
+    count
 }
 
 fn parts(frame: &Encoded) -> [&[u8]; 2] {

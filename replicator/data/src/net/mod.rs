@@ -44,6 +44,21 @@ pub(crate) struct SealOutcome {
     pub(crate) reply: Option<Reply>,
 }
 
+/// An inbound connection that waits for a verdict.
+struct Held {
+    /// The sequence number of its seal request, once that has arrived. A client sends no other request
+    /// before its seal is answered.
+    seal: Option<u64>,
+}
+
+/// How a connection is closed.
+#[derive(Clone, Copy)]
+enum Closing {
+    /// The frames whose turn has come are sent first.
+    Drain,
+    AtOnce,
+}
+
 pub(crate) struct Connections {
     node: NodeId,
     listener: Fd,
@@ -56,9 +71,8 @@ pub(crate) struct Connections {
     /// Connections with queued frames.
     unflushed: Vec<u32>,
     access: Access,
-    /// Connections that wait for a verdict, each with the sequence number of its seal request once
-    /// that has arrived. A client sends no other request before its seal is answered.
-    held: BTreeMap<u32, Option<u64>>,
+    /// The connections that wait for a verdict, by owner number.
+    held: BTreeMap<u32, Held>,
     refusals: Refusals,
     peers: Peers,
 }
@@ -140,7 +154,7 @@ impl Connections {
         let inbound = self.conns.iter().filter(|(_, conn)| conn.is_inbound());
         let idle = inbound.filter_map(|(owner, conn)| Some((conn.idle_since()?, *owner)));
         let Some((_, owner)) = idle.min() else { return false };
-        self.close(cx, owner, false);
+        self.close(cx, owner, Closing::AtOnce);
         true
     }
 
@@ -267,7 +281,7 @@ impl Connections {
             (_, Event::Frame(Frame::Request { seq, request: Request::Seal }))
                 if self.held.contains_key(&owner) =>
             {
-                self.held.insert(owner, Some(seq));
+                self.held.insert(owner, Held { seal: Some(seq) });
             }
             (Purpose::Inbound(Some(session)), Event::Frame(Frame::Request { seq, request })) => {
                 cx.request(session, seq, request, false);
@@ -358,9 +372,9 @@ impl Connections {
         hello: Hello,
         verdict: Verdict,
     ) {
-        let seal = self.held.remove(&owner).flatten();
+        let seal = self.held.remove(&owner).and_then(|held| held.seal);
         match verdict {
-            Verdict::Hold => drop(self.held.insert(owner, None)),
+            Verdict::Hold => drop(self.held.insert(owner, Held { seal: None })),
             Verdict::Admit | Verdict::AdmitForNow => self.admit(cx, owner, hello, seal),
             Verdict::Superseded(sealed) => self.refuse(cx, owner, WireError::Fenced { sealed }),
             Verdict::NotPermitted => {
@@ -439,7 +453,7 @@ impl Connections {
 
     /// Closes a connection once the frames whose turn has come are sent. Its user is not notified.
     pub(crate) fn drain(&mut self, cx: &mut Context, owner: u32) {
-        self.close(cx, owner, true);
+        self.close(cx, owner, Closing::Drain);
     }
 
     /// Drains all connections of the engine of `volume`.
@@ -452,16 +466,16 @@ impl Connections {
         }
     }
 
-    fn close(&mut self, cx: &mut Context, owner: u32, drain: bool) {
+    fn close(&mut self, cx: &mut Context, owner: u32, closing: Closing) {
         self.release(cx);
         self.peers.remove(owner);
         let Some(conn) = self.conns.get_mut(&owner) else { return };
+        // Without a purpose, `resume` notifies no user, and `tick` limits the time that draining may take.
         conn.replace_purpose(Purpose::Inbound(None));
         cx.alarm().trigger();
-        if drain {
-            conn.drain(cx.now(), cx.ring());
-        } else {
-            conn.close(cx.ring());
+        match closing {
+            Closing::Drain => conn.drain(cx.now(), cx.ring()),
+            Closing::AtOnce => conn.close(cx.ring()),
         }
         if conn.is_finished() {
             self.conns.remove(&owner);
@@ -483,10 +497,11 @@ impl Connections {
 
     /// Closes the connections that have exceeded [`HELLO_TIMEOUT`].
     pub(crate) fn tick(&mut self, cx: &mut Context) {
-        let expired = |conn: &Conn| idle_deadline(conn).is_some_and(|at| at <= cx.now());
-        let expired = self.conns.iter().filter(|(_, conn)| expired(conn));
+        let now = cx.now();
+        let expired =
+            self.conns.iter().filter(|(_, conn)| idle_deadline(conn).is_some_and(|at| at <= now));
         for owner in expired.map(|(owner, _)| *owner).collect::<Vec<_>>() {
-            self.close(cx, owner, false);
+            self.close(cx, owner, Closing::AtOnce);
         }
     }
 

@@ -35,29 +35,51 @@ struct Peer {
     busy_until: Instant,
 }
 
+impl Peer {
+    /// Moves the requests that their pools' credit allows on to the path.
+    fn admit_requests(&mut self, now: Instant) {
+        for target in self.targets.values_mut() {
+            // The credit is zero until the peer has announced one, so it needs a minimum.
+            while let Some((submission, class)) = target.gate.pop(now, target.credit.max(MAX_IO)) {
+                let Submission { link, seq, request, .. } = submission;
+                enqueue(&mut self.path, link, class, &Frame::Request { seq, request });
+            }
+        }
+    }
+}
+
 fn enqueue(path: &mut Path<Outgoing>, link: u64, class: Class, frame: &Frame) {
     let encoded = wire::encode(frame);
     let payload = encoded.payload.as_ref().map_or(0, Buf::len);
     let background = class == Class::Queued(Lane::Background);
+    // Sequence number 0 reports an error of the session, and answers no request.
     let answers = matches!(frame, Frame::Reply { seq: 1.., .. });
     path.push(link, class, Outgoing { encoded, background, answers }, payload);
+}
+
+/// The other end of a connection.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    node: NodeId,
+    /// `None` for an inbound connection, on which this node sends no requests.
+    pool: Option<PoolId>,
 }
 
 pub(super) struct Peers {
     /// The bytes of buffers for the requests of all peers.
     budget: u64,
     peers: BTreeMap<NodeId, Peer>,
-    /// The peer of each connection, by owner number, and the pool of an outbound one.
-    nodes: BTreeMap<u64, (NodeId, Option<PoolId>)>,
+    /// By the owner number of the connection, which `flow` calls its link.
+    endpoints: BTreeMap<u64, Endpoint>,
 }
 
 impl Peers {
     pub(super) fn new(budget: u64) -> Self {
-        Self { budget, peers: BTreeMap::new(), nodes: BTreeMap::new() }
+        Self { budget, peers: BTreeMap::new(), endpoints: BTreeMap::new() }
     }
 
     pub(super) fn add(&mut self, owner: u32, node: NodeId, pool: Option<PoolId>) {
-        self.nodes.insert(owner.into(), (node, pool));
+        self.endpoints.insert(owner.into(), Endpoint { node, pool });
         self.peers.entry(node).or_default();
     }
 
@@ -66,8 +88,8 @@ impl Peers {
         if let Some(target) = self.target(owner.into()) {
             target.gate.remove(owner.into());
         }
-        let Some((node, _)) = self.nodes.remove(&owner.into()) else { return };
-        if !self.nodes.values().any(|(other, _)| *other == node) {
+        let Some(Endpoint { node, .. }) = self.endpoints.remove(&owner.into()) else { return };
+        if !self.endpoints.values().any(|other| other.node == node) {
             self.peers.remove(&node);
         } else if let Some(peer) = self.peers.get_mut(&node) {
             peer.path.remove(owner.into());
@@ -75,15 +97,15 @@ impl Peers {
     }
 
     pub(super) fn node(&self, owner: u32) -> Option<NodeId> {
-        self.nodes.get(&owner.into()).map(|(node, _)| *node)
+        self.endpoints.get(&owner.into()).map(|endpoint| endpoint.node)
     }
 
     fn peer(&mut self, link: u64) -> Option<&mut Peer> {
-        self.peers.get_mut(&self.nodes.get(&link)?.0)
+        self.peers.get_mut(&self.endpoints.get(&link)?.node)
     }
 
     fn target(&mut self, link: u64) -> Option<&mut Target> {
-        let (node, pool) = *self.nodes.get(&link)?;
+        let Endpoint { node, pool } = *self.endpoints.get(&link)?;
         Some(self.peers.get_mut(&node)?.targets.entry(pool?).or_default())
     }
 
@@ -146,14 +168,7 @@ impl Peers {
         let interactive = cx.is_interactive();
         let busy_peers = self.peers.values().filter(|peer| now < peer.busy_until).count();
         for peer in self.peers.values_mut() {
-            for target in peer.targets.values_mut() {
-                while let Some((submission, class)) =
-                    target.gate.pop(now, target.credit.max(MAX_IO))
-                {
-                    let Submission { link, seq, request, .. } = submission;
-                    enqueue(&mut peer.path, link, class, &Frame::Request { seq, request });
-                }
-            }
+            peer.admit_requests(now);
             while let Some(Fragment { link, frame, range, marker }) = peer.path.pop(now) {
                 let Outgoing { encoded, background, answers } = frame;
                 let credit = flow::credit(self.budget, busy_peers, now < peer.busy_until);

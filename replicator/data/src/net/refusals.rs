@@ -17,21 +17,26 @@ pub(super) enum Refusal {
     Epoch,
 }
 
-/// For each kind: until when reports are suppressed, and how many were.
+/// The time after a report in which refusals of the same kind are only counted.
+struct QuietPeriod {
+    until: Instant,
+    suppressed: u64,
+}
+
 #[derive(Default)]
-pub(super) struct Refusals(BTreeMap<Refusal, (Instant, u64)>);
+pub(super) struct Refusals(BTreeMap<Refusal, QuietPeriod>);
 
 impl Refusals {
     /// Counts one refusal. If it should be reported, returns how many of its kind were suppressed
     /// since the last report.
     pub(super) fn count(&mut self, kind: Refusal, now: Instant) -> Option<u64> {
-        let (quiet_until, suppressed) = self.0.entry(kind).or_insert((now, 0));
-        if now < *quiet_until {
-            *suppressed += 1;
+        let quiet = self.0.entry(kind).or_insert(QuietPeriod { until: now, suppressed: 0 });
+        if now < quiet.until {
+            quiet.suppressed += 1;
             return None;
         }
-        *quiet_until = now.after(REPORT_INTERVAL);
-        Some(core::mem::take(suppressed))
+        quiet.until = now.after(REPORT_INTERVAL);
+        Some(core::mem::take(&mut quiet.suppressed))
     }
 }
 

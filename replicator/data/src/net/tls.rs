@@ -138,8 +138,8 @@ impl Tls {
             None => &mut [],
         };
         let (discard, step) = match side {
-            Side::Client(side) => take(side.process_tls_records(incoming), outgoing, ready, text),
-            Side::Server(side) => take(side.process_tls_records(incoming), outgoing, ready, text),
+            Side::Client(side) => act_on(side.process_tls_records(incoming), outgoing, ready, text),
+            Side::Server(side) => act_on(side.process_tls_records(incoming), outgoing, ready, text),
         };
         *start += discard;
         step
@@ -195,7 +195,7 @@ fn encrypt_records<'a, Data>(
 }
 
 /// Performs the next action that rustls requests. Also returns how many input bytes were consumed.
-fn take<Data>(
+fn act_on<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
     outgoing: &mut Vec<u8>,
     ready: &mut bool,

@@ -34,6 +34,15 @@ use wire::Hello;
 /// Marks the block requests of the control plane. The ids of front-ends never have this bit.
 const CONTROL_IO: u64 = 1 << 63;
 
+fn control_io_id(ticket: u64) -> IoId {
+    IoId(CONTROL_IO | ticket)
+}
+
+/// The ticket of a block request of the control plane, or `None` for a request of a front-end.
+fn control_ticket(id: IoId) -> Option<u64> {
+    (id.0 & CONTROL_IO != 0).then_some(id.0 ^ CONTROL_IO)
+}
+
 /// What a front-end needs to know about its volume.
 pub(crate) struct DeviceInfo {
     pub(crate) epoch: Epoch,
@@ -218,22 +227,21 @@ impl Volumes {
         answer: Answer<CompareResult>,
     ) {
         let input = |ticket| Input::Compare { ticket, bytes };
-        self.start_job(cx, id, |pending| &mut pending.compares, answer, input);
+        self.queue_with_ticket(cx, id, |pending| &mut pending.compares, answer, input);
     }
 
     pub(crate) fn snapshot(
         &mut self,
         cx: &mut Context,
         id: VolumeId,
-        job: SnapshotJob,
+        SnapshotJob { snapshot, barriers }: SnapshotJob,
         answer: Answer<SnapshotTaken>,
     ) {
-        let snapshot = job.snapshot;
-        let grouped = job.barriers.is_some();
+        let grouped = barriers.is_some();
         let input = |ticket| Input::Snapshot { ticket, snapshot, grouped };
-        self.start_job(cx, id, |pending| &mut pending.snapshots, answer, input);
+        self.queue_with_ticket(cx, id, |pending| &mut pending.snapshots, answer, input);
         if let Some(volume) = self.attached.get_mut(&id)
-            && let Some(barriers) = job.barriers
+            && let Some(barriers) = barriers
         {
             volume.pending.barriers.insert(self.last_ticket, barriers);
         }
@@ -247,7 +255,7 @@ impl Volumes {
         answer: Answer<()>,
     ) {
         let input = |ticket| Input::Revert { ticket, snapshot };
-        self.start_job(cx, id, |pending| &mut pending.reverts, answer, input);
+        self.queue_with_ticket(cx, id, |pending| &mut pending.reverts, answer, input);
     }
 
     pub(crate) fn io(
@@ -257,8 +265,8 @@ impl Volumes {
         op: BlockOp,
         answer: Answer<BlockResult>,
     ) {
-        let input = |ticket| Input::Io { id: IoId(CONTROL_IO | ticket), op };
-        self.start_job(cx, id, |pending| &mut pending.ios, answer, input);
+        let input = |ticket| Input::Io { id: control_io_id(ticket), op };
+        self.queue_with_ticket(cx, id, |pending| &mut pending.ios, answer, input);
     }
 
     pub(crate) fn lost(
@@ -269,13 +277,13 @@ impl Volumes {
         action: engine::LostAction,
         answer: Answer<BlockResult>,
     ) {
-        let input = |ticket| Input::Lost { id: IoId(CONTROL_IO | ticket), offset, action };
-        self.start_job(cx, id, |pending| &mut pending.ios, answer, input);
+        let input = |ticket| Input::Lost { id: control_io_id(ticket), offset, action };
+        self.queue_with_ticket(cx, id, |pending| &mut pending.ios, answer, input);
     }
 
     /// Queues an engine input with a new ticket, and keeps `answer` under that ticket in the map
     /// that `answers` selects until the engine reports the result.
-    fn start_job<T>(
+    fn queue_with_ticket<T>(
         &mut self,
         cx: &mut Context,
         id: VolumeId,
@@ -322,13 +330,7 @@ impl Volumes {
         for output in outputs {
             volume.share.observe(&mut self.shared, cx, id, output);
         }
-        // An earlier tick stays scheduled, or steady traffic would postpone ticks indefinitely.
-        let requested = volume.engine.next_timer().map(|due| shared_tick(cx.now(), due));
-        volume.next_tick = match (volume.next_tick, requested) {
-            (Some(earlier), Some(requested)) => Some(earlier.min(requested)),
-            (_, requested) => requested,
-        };
-        cx.alarm().set(volume.next_tick);
+        volume.schedule_tick(cx);
     }
 
     /// Releases the throttled requests that are due, then queues the engine ticks that are due.
@@ -345,8 +347,7 @@ impl Volumes {
 
     /// When [`Self::tick`] has something to do. It visits every volume.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        let deadlines = |volume: &Volume| [volume.next_tick, volume.throttle.due()];
-        self.attached.values().flat_map(deadlines).flatten().min()
+        self.attached.values().filter_map(Volume::deadline).min()
     }
 }
 
@@ -408,6 +409,21 @@ impl Volume {
         (self.id, self.status(), self.meter.read(now))
     }
 
+    /// When the next tick or the next throttled request is due.
+    fn deadline(&self) -> Option<Instant> {
+        [self.next_tick, self.throttle.due()].into_iter().flatten().min()
+    }
+
+    fn schedule_tick(&mut self, cx: &mut Context) {
+        // An earlier tick stays scheduled, or steady traffic would postpone ticks indefinitely.
+        let requested = self.engine.next_timer().map(|due| shared_tick(cx.now(), due));
+        self.next_tick = match (self.next_tick, requested) {
+            (Some(earlier), Some(requested)) => Some(earlier.min(requested)),
+            (_, requested) => requested,
+        };
+        cx.alarm().set(self.next_tick);
+    }
+
     /// Passes the throttled requests that are due to the engine.
     fn release_due(&mut self, cx: &mut Context) {
         while let Some((id, op)) = self.throttle.next(cx.now()) {
@@ -431,21 +447,7 @@ impl Volume {
         let volume = self.id;
         let epoch = self.epoch;
         match output {
-            Output::Complete { id, mut result } => {
-                if let Some(crypt) = &mut self.crypt {
-                    crypt.complete(id, &mut result);
-                }
-                self.unanswered.remove(&id);
-                if id.0 & CONTROL_IO != 0 {
-                    respond(self.pending.ios.remove(&(id.0 ^ CONTROL_IO)), Ok(result));
-                    return None;
-                }
-                self.meter.end(cx.now(), id.0, result.is_ok());
-                if let Some((id, op)) = self.throttle.completed() {
-                    cx.queue(Work::Engine(volume, Input::Io { id, op }));
-                }
-                cx.queue(Work::Frontend(id, result));
-            }
+            Output::Complete { id, result } => self.complete(cx, id, result),
             Output::Unreplicated { slot, bytes } => {
                 if let Some(log) = &self.write_back_log {
                     log.set(slot, &bytes);
@@ -540,6 +542,24 @@ impl Volume {
             Output::Stopped { clean } => return Some(Stopped { clean }),
         }
         None
+    }
+
+    /// Returns the result of a block request to the control plane or to its front-end.
+    #[inline]
+    fn complete(&mut self, cx: &mut Context, id: IoId, mut result: BlockResult) {
+        if let Some(crypt) = &mut self.crypt {
+            crypt.complete(id, &mut result);
+        }
+        self.unanswered.remove(&id);
+        // The control plane's requests have passed neither the meter nor the throttle.
+        if let Some(ticket) = control_ticket(id) {
+            return respond(self.pending.ios.remove(&ticket), Ok(result));
+        }
+        self.meter.end(cx.now(), id.0, result.is_ok());
+        if let Some((id, op)) = self.throttle.completed() {
+            cx.queue(Work::Engine(self.id, Input::Io { id, op }));
+        }
+        cx.queue(Work::Frontend(id, result));
     }
 
     fn log_removal(&self, replicas: &[ReplicaId]) {

@@ -21,7 +21,7 @@ impl Volumes {
         volume.engine = Engine::new(volume.spec.clone());
         volume.engine.step(cx.now(), Input::Fenced, &mut Vec::new());
         volume.panic = Some(reason.to_owned());
-        volume.pending.fail_jobs(&DataError::Engine(reason.to_owned()));
+        volume.pending.fail_operations(&DataError::Engine(reason.to_owned()));
 
         outputs.extend(volume.links.keys().map(|link| Output::Disconnect { link: *link }));
         outputs.push(Output::Failed { reason: reason.to_owned() });
@@ -37,7 +37,8 @@ impl Volumes {
 }
 
 impl Pending {
-    fn fail_jobs(&mut self, error: &DataError) {
+    /// Fails the comparisons, snapshots and reverts. Block requests are completed through the outputs.
+    fn fail_operations(&mut self, error: &DataError) {
         self.barriers.clear();
         for answer in mem::take(&mut self.compares).into_values() {
             respond(Some(answer), Err(error.clone()));

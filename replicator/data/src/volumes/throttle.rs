@@ -35,6 +35,13 @@ struct Bucket {
 }
 
 impl Bucket {
+    /// The bucket for a new `limit`, if there is one. What the `old` bucket has admitted must still be paid.
+    fn with_limit(old: Option<Self>, limit: Option<u64>) -> Option<Self> {
+        let paid = old.map_or(Instant::default(), |bucket| bucket.paid);
+        limit.map(|per_second| Self { per_second, paid })
+    }
+
+    /// When the bucket admits the next request.
     fn opens(&self) -> Instant {
         Instant(self.paid.0.saturating_sub(BURST.as_nanos() as u64))
     }
@@ -61,12 +68,8 @@ pub(super) struct Throttle {
 impl Throttle {
     /// Changes the limits. They also apply to requests that are already waiting.
     pub(super) fn set(&mut self, limits: Limits) {
-        let change = |bucket: Option<Bucket>, limit: Option<u64>| {
-            let paid = bucket.map_or(Instant::default(), |bucket| bucket.paid);
-            limit.map(|per_second| Bucket { per_second, paid })
-        };
-        self.requests = change(self.requests, limits.iops);
-        self.bytes = change(self.bytes, limits.bandwidth);
+        self.requests = Bucket::with_limit(self.requests, limits.iops);
+        self.bytes = Bucket::with_limit(self.bytes, limits.bandwidth);
     }
 
     /// Takes a new request. Returns a request that may go to the engine now, if there is one.
@@ -96,6 +99,7 @@ impl Throttle {
         self.enter(next)
     }
 
+    /// Passes a request through the in-flight limit, or keeps it in the backlog.
     fn enter(&mut self, request: (IoId, BlockOp)) -> Option<(IoId, BlockOp)> {
         if self.in_flight >= MAX_IN_FLIGHT {
             self.backlog.push_back(request);
@@ -105,6 +109,7 @@ impl Throttle {
         Some(request)
     }
 
+    /// Takes the oldest waiting request if the rate limit admits it, and charges it.
     fn take(&mut self, now: Instant) -> Option<(IoId, BlockOp)> {
         if self.due().is_none_or(|due| due > now) {
             return None;
@@ -118,10 +123,11 @@ impl Throttle {
             | BlockOp::Discard { .. }
             | BlockOp::WriteZeroes { .. } => 0,
         };
-        for (bucket, amount) in [(&mut self.requests, 1), (&mut self.bytes, bytes)] {
-            if let Some(bucket) = bucket {
-                bucket.take(now, amount);
-            }
+        if let Some(bucket) = &mut self.requests {
+            bucket.take(now, 1);
+        }
+        if let Some(bucket) = &mut self.bytes {
+            bucket.take(now, bytes);
         }
         Some((id, op))
     }

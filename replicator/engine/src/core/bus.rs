@@ -14,7 +14,7 @@ use core::ops::DerefMut;
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{BlockResult, Epoch, IoError, REGION};
-use wire::{Reply, WireError};
+use wire::{Reply, Request, WireError};
 
 /// Everything that one part can access: its own state, the core and the bus.
 pub trait Context<Part>: Bus {
@@ -177,6 +177,7 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
                     self.set_out(index);
                     left.push(index);
                 }
+                // Raft lists a member that the engine has not been waiting for, so it may lack writes.
                 (_, true) => {
                     self.raise(Event::TargetUnavailable(index));
                     self.joined_stale(index);
@@ -229,23 +230,8 @@ pub trait Bus: DerefMut<Target = Core> + Sized {
 fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply: Reply) {
     let Some(req) = bus.in_flight_mut(seq) else { return };
     req.stop_waiting_for(member);
-    let reading = req.request().is_read();
-    let tolerable = |error: &WireError| match error {
-        // An unreadable sector aborts the resync or comparison but does not fail the replica, which
-        // may be the only one. R13 applies only to writes and syncs.
-        WireError::Disk { .. } => reading,
-        WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
-        // A snapshot may be deleted while a resync lists its differences.
-        WireError::NoSnapshot if reading => true,
-        // A replica that refuses a job or a snapshot, for example for lack of space, is still in
-        // sync.
-        _ => matches!(
-            purpose,
-            Purpose::Job(_) | Purpose::Snapshot { .. } | Purpose::ReadBack(_) | Purpose::CatchUp
-        ),
-    };
     let fatal = match &reply {
-        Reply::Failed(error) if !tolerable(error) => Some(error.clone()),
+        Reply::Failed(error) if !is_tolerable(error, purpose, req.request()) => Some(error.clone()),
         _ => None,
     };
     let outcome = match reply {
@@ -256,6 +242,24 @@ fn answered(bus: &mut impl Bus, seq: u64, purpose: Purpose, member: usize, reply
     bus.raise(Event::Answered(purpose, answer));
     if let Some(error) = fatal {
         bus.member_error(member, &error);
+    }
+}
+
+/// Whether a member that has refused an internal request with `error` may keep its link.
+fn is_tolerable(error: &WireError, purpose: Purpose, request: &Request) -> bool {
+    match error {
+        // An unreadable sector aborts the resync or comparison but does not fail the replica, which
+        // may be the only one. R13 applies only to writes and syncs.
+        WireError::Disk { .. } => request.is_read(),
+        WireError::ReplicaFailed { .. } | WireError::Fenced { .. } => false,
+        // A snapshot may be deleted while a resync lists its differences.
+        WireError::NoSnapshot if request.is_read() => true,
+        // A replica that refuses a job or a snapshot, for example for lack of space, is still in
+        // sync.
+        _ => matches!(
+            purpose,
+            Purpose::Job(_) | Purpose::Snapshot { .. } | Purpose::ReadBack(_) | Purpose::CatchUp
+        ),
     }
 }
 

@@ -22,8 +22,12 @@ use wire::Request;
 /// recent writes.
 pub const WRITE_OUT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The next request that closing an era needs, and its recipients.
-pub(super) type Next = Option<(Purpose, Request, Mask)>;
+/// The next request that closing an era needs.
+pub(super) struct EraRequest {
+    pub purpose: Purpose,
+    pub request: Request,
+    pub to: Mask,
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Step {
@@ -79,7 +83,7 @@ impl Eras {
 
     /// Records that a mutation of `era` has finished on all replicas.
     #[inline]
-    pub fn finished(&mut self, era: Era, members: &[Member]) -> Next {
+    pub fn finished(&mut self, era: Era, members: &[Member]) -> Option<EraRequest> {
         if era == self.current() {
             self.current -= 1;
             return None;
@@ -99,7 +103,7 @@ impl Eras {
         self.since = now;
     }
 
-    pub fn begin_close(&mut self, members: &[Member]) -> Next {
+    pub fn begin_close(&mut self, members: &[Member]) -> Option<EraRequest> {
         if self.is_closing() || !self.dirty {
             return None;
         }
@@ -118,7 +122,7 @@ impl Eras {
 
     /// Handles a member's answer to the flush. A member that failed to flush is not told about the
     /// close, and if it is still in the ISR, the close is aborted.
-    pub fn flushed(&mut self, answer: &Answer, members: &[Member]) -> Next {
+    pub fn flushed(&mut self, answer: &Answer, members: &[Member]) -> Option<EraRequest> {
         if !answer.succeeded() {
             self.members.remove(answer.member);
             self.unsynced |= members[answer.member].in_sync() && !planted(Bug::CloseEraAlone);
@@ -143,7 +147,7 @@ impl Eras {
         }
     }
 
-    fn flush_if_drained(&mut self, members: &[Member]) -> Next {
+    fn flush_if_drained(&mut self, members: &[Member]) -> Option<EraRequest> {
         if self.step != Step::Draining || self.old != 0 {
             return None;
         }
@@ -158,13 +162,13 @@ impl Eras {
         }
     }
 
-    fn send(&mut self, purpose: Purpose, request: Request, to: Mask) -> Next {
+    fn send(&mut self, purpose: Purpose, request: Request, to: Mask) -> Option<EraRequest> {
         self.members = to;
-        if to.is_empty() { self.abort() } else { Some((purpose, request, to)) }
+        if to.is_empty() { self.abort() } else { Some(EraRequest { purpose, request, to }) }
     }
 
     /// Aborts the close in progress, leaving another one due.
-    fn abort(&mut self) -> Next {
+    fn abort(&mut self) -> Option<EraRequest> {
         self.step = Step::Idle;
         self.dirty = true;
         None

@@ -51,7 +51,7 @@ pub enum Event {
     /// A member could not read part of these bytes.
     Damaged(Range<u64>),
     /// No member could read all of these bytes for the read with this sequence number.
-    Unreadable(Range<u64>, u64),
+    Unreadable { bytes: Range<u64>, seq: u64 },
     /// The read with this sequence number can be repeated.
     RepairEnded(u64),
 

@@ -3,7 +3,7 @@
 
 use super::event::{Answer, Outcome};
 use super::mask::Mask;
-use super::member::{Link, Member};
+use super::member::{Link, Member, ReadBack};
 use super::purpose::Purpose;
 use super::recent::Content;
 use super::state::Core;
@@ -86,10 +86,11 @@ impl Core {
             return Some(self.reject_older_image(index, &evidence));
         }
         let ranges = member.recent.to_read_back(before.boot != info.boot);
+        // A stale member is rejected whatever it would read back.
         if ranges.is_empty() || member.stale {
             return self.admit(index, info);
         }
-        self.members[index].read_back = Some((info, ranges.len()));
+        self.members[index].read_back = Some(ReadBack { info, unanswered: ranges.len() });
         for range in ranges {
             let read = Request::Read { offset: range.offset, len: range.len as u32 };
             self.send_to(index, Purpose::ReadBack(range.content), read);
@@ -111,9 +112,9 @@ impl Core {
             }
             Outcome::Replied(_) | Outcome::Refused(_) => *since = now,
         }
-        let (info, unanswered) = member.read_back.take()?;
+        let ReadBack { info, unanswered } = member.read_back.take()?;
         if unanswered > 1 {
-            member.read_back = Some((info, unanswered - 1));
+            member.read_back = Some(ReadBack { info, unanswered: unanswered - 1 });
             return None;
         }
         self.admit(answer.member, info)
@@ -136,8 +137,6 @@ impl Core {
 
     /// Brings up the link of a member that is not an older image.
     fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
-        let size = self.config().size;
-        let attaching = self.is_attaching();
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
@@ -149,17 +148,29 @@ impl Core {
             if info.unverified { Unverified::Unlisted } else { Unverified::default() };
         member.older_image = None;
         let before = member.info.replace(info);
-        if before.is_some_and(|before| before.boot != info.boot) {
+        let has_new_boot_id = before.is_some_and(|before| before.boot != info.boot);
+        if has_new_boot_id {
             member.recent.rebooted();
         }
+        Some(self.judge_sealed(index, info.size, has_new_boot_id))
+    }
+
+    /// Decides whether a member whose replica has `replica_size` bytes may keep its new link.
+    fn judge_sealed(
+        &mut self,
+        index: usize,
+        replica_size: u64,
+        has_new_boot_id: bool,
+    ) -> Admission {
+        let volume_size = self.config().size;
+        let attaching = self.is_attaching();
+        let member = &mut self.members[index];
         // During the attach, `lifecycle::attach` judges the members by their seal replies alone.
         let counts = member.is_required() && !attaching;
-        let rebooted = counts
-            && before.is_some_and(|before| before.boot != info.boot)
-            && !planted(Bug::KeepIsrAfterReboot);
-        Some(if member.stale {
+        let rebooted = counts && has_new_boot_id && !planted(Bug::KeepIsrAfterReboot);
+        if member.stale {
             Admission::Rejected("the replica must be resynced")
-        } else if info.size < size {
+        } else if replica_size < volume_size {
             // The replica missed an expansion. Its node will resize it, so retry later. The next
             // seal will no longer reveal a reboot, so record that now.
             member.stale |= rebooted;
@@ -180,7 +191,7 @@ impl Core {
             Admission::Resumed
         } else {
             Admission::Idle
-        })
+        }
     }
 
     /// Resends the requests that the member has yet to answer. Their old link is closed, so no
@@ -260,10 +271,15 @@ impl Core {
 
     /// The members whose lease is needed but has expired.
     pub fn leaseless(&self) -> Mask {
+        self.which(|m| {
+            m.lease <= self.now() && self.needs_lease_of(m) && !planted(Bug::ForgetReadLease)
+        })
+    }
+
+    fn needs_lease_of(&self, member: &Member) -> bool {
         // A member whose `Grow` may have been committed could already be the source of a later
         // epoch.
-        let needed = |m: &Member| m.in_sync() || self.grow_pending(m);
-        self.which(|m| m.lease <= self.now() && needed(m) && !planted(Bug::ForgetReadLease))
+        member.in_sync() || self.grow_pending(member)
     }
 
     /// Restarts the silence timers after this process was stalled, because replies may be waiting

@@ -6,9 +6,20 @@ use std::collections::{BTreeMap, VecDeque};
 /// A lock on byte ranges. Held ranges never overlap. Overlapping waiters are served in order of
 /// arrival, so none of them starves.
 pub(super) struct IntervalLock<LockOwner> {
-    /// Maps each range's start to its end and owner.
-    held: BTreeMap<u64, (u64, LockOwner)>,
-    waiting: VecDeque<(u64, u64, LockOwner)>,
+    /// By the start of the range.
+    held: BTreeMap<u64, Held<LockOwner>>,
+    waiting: VecDeque<Waiter<LockOwner>>,
+}
+
+struct Held<LockOwner> {
+    end: u64,
+    owner: LockOwner,
+}
+
+struct Waiter<LockOwner> {
+    start: u64,
+    end: u64,
+    owner: LockOwner,
 }
 
 impl<LockOwner> Default for IntervalLock<LockOwner> {
@@ -18,31 +29,37 @@ impl<LockOwner> Default for IntervalLock<LockOwner> {
 }
 
 impl<LockOwner: Copy + Eq> IntervalLock<LockOwner> {
+    /// Whether `start..end` overlaps a held range, or one of the waiters that are `ahead` in the queue.
+    fn must_wait(&self, start: u64, end: u64, ahead: &VecDeque<Waiter<LockOwner>>) -> bool {
+        ahead.iter().any(|waiter| waiter.start < end && start < waiter.end)
+            || self.is_held(start, end)
+    }
+
     fn is_held(&self, start: u64, end: u64) -> bool {
-        self.held.range(..end).next_back().is_some_and(|(_, (held_end, _))| *held_end > start)
+        // Held ranges are disjoint, so the last one that starts before `end` also ends last.
+        self.held.range(..end).next_back().is_some_and(|(_, held)| held.end > start)
     }
 
     /// The owners of all held ranges that overlap `start..end`.
     pub fn owners(&self, start: u64, end: u64) -> impl Iterator<Item = LockOwner> {
-        let overlaps = move |(_, (held_end, _)): &(&u64, &(u64, LockOwner))| *held_end > start;
-        self.held.range(..end).rev().take_while(overlaps).map(|(_, (_, owner))| *owner)
+        let candidates = self.held.range(..end).rev().map(|(_, held)| held);
+        candidates.take_while(move |held| held.end > start).map(|held| held.owner)
     }
 
     /// Locks `start..end` for `owner`, or queues the request and returns false.
     pub fn lock(&mut self, start: u64, end: u64, owner: LockOwner) -> bool {
-        let behind = self.waiting.iter().any(|(s, e, _)| *s < end && start < *e);
-        if behind || self.is_held(start, end) {
-            self.waiting.push_back((start, end, owner));
+        if self.must_wait(start, end, &self.waiting) {
+            self.waiting.push_back(Waiter { start, end, owner });
             return false;
         }
-        self.held.insert(start, (end, owner));
+        self.held.insert(start, Held { end, owner });
         true
     }
 
     /// Releases the range that begins at `start`, and appends to `ready` the waiters that now hold
     /// their lock.
     pub fn unlock(&mut self, start: u64, owner: LockOwner, ready: &mut Vec<LockOwner>) {
-        if self.held.get(&start).is_some_and(|(_, by)| *by == owner) {
+        if self.held.get(&start).is_some_and(|held| held.owner == owner) {
             self.held.remove(&start);
         }
         if !self.waiting.is_empty() {
@@ -52,23 +69,23 @@ impl<LockOwner: Copy + Eq> IntervalLock<LockOwner> {
 
     /// Like [`Self::unlock`], but also removes `owner` from the queue if it is still waiting.
     pub fn withdraw(&mut self, start: u64, owner: LockOwner, ready: &mut Vec<LockOwner>) {
-        self.waiting.retain(|(_, _, by)| *by != owner);
+        self.waiting.retain(|waiter| waiter.owner != owner);
         self.unlock(start, owner, ready);
     }
 
+    /// Grants the lock to each waiter that is no longer blocked, in order of arrival.
     fn serve(&mut self, ready: &mut Vec<LockOwner>) {
-        let mut still = VecDeque::new();
-        while let Some((start, end, owner)) = self.waiting.pop_front() {
-            let behind =
-                still.iter().any(|(s, e, _): &(u64, u64, LockOwner)| *s < end && start < *e);
-            if behind || self.is_held(start, end) {
-                still.push_back((start, end, owner));
+        let mut still_waiting = VecDeque::new();
+        while let Some(waiter) = self.waiting.pop_front() {
+            let Waiter { start, end, owner } = waiter;
+            if self.must_wait(start, end, &still_waiting) {
+                still_waiting.push_back(waiter);
             } else {
-                self.held.insert(start, (end, owner));
+                self.held.insert(start, Held { end, owner });
                 ready.push(owner);
             }
         }
-        self.waiting = still;
+        self.waiting = still_waiting;
     }
 }
 

@@ -10,8 +10,11 @@ pub struct Mask(u16);
 impl Mask {
     /// The indices of the `members` that satisfy `predicate`.
     pub(super) fn of<M>(members: &[M], predicate: impl Fn(&M) -> bool) -> Self {
-        let add = |bits, member| bits << 1 | u16::from(predicate(member));
-        Self(members.iter().rev().fold(0, add))
+        let mut bits = 0;
+        for member in members.iter().rev() {
+            bits = bits << 1 | u16::from(predicate(member));
+        }
+        Self(bits)
     }
 
     pub const fn one(member: usize) -> Self {

@@ -4,7 +4,7 @@ use super::deferred::Deferred;
 use super::recent::RecentChanges;
 use super::unverified::Unverified;
 use crate::api::{IsrChange, LinkId, MemberSpec};
-use types::{InSync, Instant};
+use types::{EraStamp, InSync, Instant};
 use wire::SealInfo;
 
 /// The state of the connection to a replica.
@@ -119,8 +119,15 @@ pub struct Member {
     pub(super) deferred: Deferred,
     /// Empty unless the member is required.
     pub(super) recent: RecentChanges,
-    /// The reply to its last seal, and how many of the reads that follow it are unanswered.
-    pub(super) read_back: Option<(SealInfo, usize)>,
+    pub(super) read_back: Option<ReadBack>,
+}
+
+/// The reads that follow a seal, which show whether the member is an older image (R11).
+#[derive(Debug)]
+pub(super) struct ReadBack {
+    /// The reply to the seal. It takes effect only when all reads have been answered.
+    pub info: SealInfo,
+    pub unanswered: usize,
 }
 
 impl Member {
@@ -190,6 +197,16 @@ impl Member {
         self.info.is_some()
     }
 
+    /// The last era that the replica has closed, if it has been sealed.
+    pub fn last_closed(&self) -> Option<EraStamp> {
+        self.info.map(|info| info.last_closed)
+    }
+
+    /// Whether its seal showed an ISR mark that allowed the previous engine to write back (R28).
+    pub(super) fn was_marked_for_write_back(&self) -> bool {
+        self.info.is_some_and(|info| info.write_back)
+    }
+
     pub fn is_local(&self) -> bool {
         self.spec.address.is_none()
     }
@@ -215,6 +232,11 @@ impl Member {
     /// Whether it is a resync target, that is, syncing or joining.
     pub fn is_target(&self) -> bool {
         matches!(self.state, MemberState::Syncing(_) | MemberState::Joining(_))
+    }
+
+    /// Whether it is a resync target whose `Grow` may be proposed (R5).
+    pub fn is_ready_to_join(&self) -> bool {
+        self.state == MemberState::Joining(Join::Ready)
     }
 
     /// Whether it receives new writes although it is not required yet.

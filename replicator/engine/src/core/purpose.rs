@@ -1,6 +1,7 @@
 //! Labels that route a reply, a result or a lock grant back to the part that is waiting for it.
 
 use super::recent::Content;
+use core::ops::Range;
 use types::IoId;
 
 /// The recipient of the result of a read, write or flush.
@@ -36,6 +37,12 @@ pub enum Kind {
     Flush {
         covers: u64,
     },
+}
+
+impl Kind {
+    pub(super) fn changes_any_of(self, bytes: &Range<u64>) -> bool {
+        matches!(self, Self::Mutation { start, end, .. } if start < bytes.end && bytes.start < end)
+    }
 }
 
 /// Background work on one range, identified by a number that its part assigns.

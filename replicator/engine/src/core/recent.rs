@@ -71,12 +71,15 @@ impl RecentChanges {
     /// Records that the member has completed request `seq`. The next request will get `next_seq`.
     #[inline]
     pub fn completed(&mut self, seq: u64, request: &Request, next_seq: u64) {
-        let (list, offset, len, content) = match *request {
+        let (list, change) = match *request {
             Request::Write { offset, ref data, crc, .. } => {
-                (&mut self.writes, offset, data.len() as u64, Content::Data(crc))
+                let len = data.len() as u64;
+                (&mut self.writes, Confirmed { offset, len, content: Content::Data(crc), next_seq })
             }
             Request::Discard { offset, len, .. } | Request::WriteZeroes { offset, len, .. } => {
-                (&mut self.zeroings, offset, len.min(HASH_BLOCK), Content::Zeros)
+                // A zeroing may cover the whole volume, so only its start is read back.
+                let len = len.min(HASH_BLOCK);
+                (&mut self.zeroings, Confirmed { offset, len, content: Content::Zeros, next_seq })
             }
             Request::Flush | Request::OrderedFlush => {
                 self.flush = self.flush.max(seq);
@@ -87,7 +90,7 @@ impl RecentChanges {
         if list.len() == REMEMBERED {
             list.pop_front();
         }
-        list.push_back(Confirmed { offset, len, content, next_seq });
+        list.push_back(change);
     }
 
     /// Forgets the changes that a reboot may have undone (R9).

@@ -1,7 +1,7 @@
 //! Sends requests. This decides which members receive a request, whose answers are required, and
 //! which era a write belongs to.
 
-use super::era::Next;
+use super::era::EraRequest;
 use super::event::{Answer, Outcome};
 use super::in_flight::InFlightRequest;
 use super::mask::Mask;
@@ -171,8 +171,8 @@ impl Core {
         self.eras.closed(answer, self.now());
     }
 
-    fn continue_era_close(&mut self, next: Next) {
-        if let Some((purpose, request, to)) = next {
+    fn continue_era_close(&mut self, next: Option<EraRequest>) {
+        if let Some(EraRequest { purpose, request, to }) = next {
             self.count_era_step(purpose);
             self.send_to_all(to, purpose, request);
         }

@@ -115,10 +115,7 @@ impl Core {
     /// index of a removed member is reused once no request refers to it.
     pub fn add_member(&mut self, spec: MemberSpec) -> Option<usize> {
         let member = Member::new(MemberSpec { in_isr: false, ..spec });
-        let idle = |m: &Member| matches!(m.state, MemberState::OutOfSync | MemberState::Failed);
-        let free = self.which(|m| m.removed && idle(m) && m.link_id().is_none());
-        let forgotten = |index: &usize| !self.in_flight.iter().any(|(_, f)| f.remembers(*index));
-        if let Some(place) = free.iter().find(forgotten) {
+        if let Some(place) = (0..self.members.len()).find(|index| self.is_reusable(*index)) {
             self.members[place] = member;
             return Some(place);
         }
@@ -128,6 +125,15 @@ impl Core {
         }
         self.members.push(member);
         Some(place)
+    }
+
+    /// Whether the member has been removed, and neither a link nor a request refers to its index.
+    fn is_reusable(&self, index: usize) -> bool {
+        let member = &self.members[index];
+        member.removed
+            && matches!(member.state, MemberState::OutOfSync | MemberState::Failed)
+            && member.link_id().is_none()
+            && !self.in_flight.iter().any(|(_, req)| req.remembers(index))
     }
 
     // ---- joining and leaving the ISR ---------------------------------------------------------

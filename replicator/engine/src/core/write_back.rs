@@ -10,7 +10,6 @@
 //! - If this process dies, only the local replica has it. The ISR mark says so on every member
 //!   beforehand, and an engine that resumes the device accepts no source that may lack it (R10).
 
-use super::in_flight::InFlightRequest;
 use super::mask::Mask;
 use super::member::Member;
 use super::purpose::{Kind, Requester};
@@ -37,7 +36,7 @@ impl Core {
         if !self.config().resumed || all_replicated || planted(Bug::ResumeFromLaggingMember) {
             return Mask::default();
         }
-        self.which(|m| !m.is_local() && !m.caught_up && m.info.is_some_and(|info| info.write_back))
+        self.which(|m| !m.is_local() && !m.caught_up && m.was_marked_for_write_back())
     }
 
     fn writes_back(&self) -> bool {
@@ -58,10 +57,9 @@ impl Core {
     /// The value of [`types::IsrMark::write_back`] for the current mark.
     pub(super) fn may_members_lag(&self) -> bool {
         // What the previous engine left unreplicated stays so until the members are reconciled.
-        let inherited = |m: &Member| m.info.is_some_and(|info| info.write_back);
         self.writes_back()
             || self.has_unreplicated_writes()
-            || self.is_attaching() && self.members.iter().any(inherited)
+            || self.is_attaching() && self.members.iter().any(Member::was_marked_for_write_back)
     }
 
     /// Takes over write `seq`, which the local member has just completed, if that is allowed now. The
@@ -73,17 +71,21 @@ impl Core {
         if !open || self.which(Member::is_required) != self.which(Member::is_required_and_healthy) {
             return false;
         }
+        // Every member's mark must announce write-back first, and the write must not run out of space on
+        // any of them, because it could not be rolled back.
         if !self.unmarked().is_empty() || !self.check_space() {
             return false;
         }
         let position = self.completed_writes() + 1;
         let oldest = self.unreplicated.oldest().unwrap_or(position);
+        // The slots are used in a cycle, and that of the oldest write is still taken.
         if position - oldest >= UNREPLICATED_SLOTS as u64 {
             return false;
         }
-        let eligible =
-            |req: &&mut InFlightRequest| !req.is_unreplicated() && req.out_of_space().is_empty();
-        let Some(req) = self.in_flight.get_mut(seq).filter(eligible) else { return false };
+        let Some(req) = self.in_flight.get_mut(seq) else { return false };
+        if req.is_unreplicated() || !req.out_of_space().is_empty() {
+            return false;
+        }
         let Request::Write { offset, data, .. } = req.request() else { return false };
         let bytes = *offset..offset + data.len() as u64;
         req.set_requester(Requester::WriteBack(position));
@@ -111,8 +113,9 @@ impl Core {
 
     /// The members that lack an acknowledged write to any of these bytes.
     pub fn lagging_in(&self, bytes: &Range<u64>) -> Mask {
-        let overlaps = |kind| matches!(kind, Kind::Mutation { start, end, .. } if start < bytes.end && bytes.start < end);
-        self.lagging(u64::MAX, |kind| overlaps(kind) && !planted(Bug::ReadLaggingMember))
+        self.lagging(u64::MAX, |kind| {
+            kind.changes_any_of(bytes) && !planted(Bug::ReadLaggingMember)
+        })
     }
 
     /// The members that lack any of the first `count` acknowledged writes.
@@ -120,6 +123,7 @@ impl Core {
         self.lagging(count, |_| !planted(Bug::FlushOvertakesWrites))
     }
 
+    /// The members that lack an unreplicated write up to `position` whose kind `matters`.
     fn lagging(&self, position: u64, matters: impl Fn(Kind) -> bool) -> Mask {
         let writes = self.unreplicated.up_to(position).filter_map(|seq| self.in_flight.get(seq));
         let writes = writes.filter(|req| req.io().is_some_and(|io| matters(io.kind)));

@@ -24,7 +24,7 @@ pub fn replied(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usiz
     let lags = matches!(io.kind, Kind::Flush { covers } if core.lagging_behind(covers).has(member));
     let local = core.member(member).is_local();
     let Some(req) = core.in_flight_mut(seq) else { return };
-    let counted = req.waiting().has(member);
+    let is_required = req.waiting().has(member);
     match reply {
         // The flush may have missed a write that the member has not confirmed (R29).
         Reply::Done if lags => core.resend(seq, member),
@@ -38,13 +38,18 @@ pub fn replied(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usiz
             }
         }
         // An acknowledged write cannot be rolled back. It waits until the member has left the ISR.
-        Reply::Failed(WireError::NoSpace) if counted && req.is_unreplicated() => cx.expel(member),
-        Reply::Failed(WireError::NoSpace) if counted && req.era().is_some() => {
+        Reply::Failed(WireError::NoSpace) if is_required && req.is_unreplicated() => {
+            cx.expel(member)
+        }
+        Reply::Failed(WireError::NoSpace) if is_required && req.era().is_some() => {
             req.out_of_space_at(member);
             own.space_wait.record_full_pool(&core.member(member).spec);
             finish_if_done(cx, seq, io);
         }
-        Reply::Failed(WireError::NoSpace) if !counted => cx.raise(Event::TargetUnavailable(member)),
+        // A resync target that has missed a write must start over. Nothing else is affected (R21).
+        Reply::Failed(WireError::NoSpace) if !is_required => {
+            cx.raise(Event::TargetUnavailable(member))
+        }
         // The request keeps waiting until the member succeeds or has left the ISR (R4).
         Reply::Failed(error) => cx.member_error(member, &error),
         _ => cx.fail_link(member, "the reply does not match the request"),
@@ -99,6 +104,7 @@ fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
 }
 
 fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
+    // The write was acknowledged early, and has now reached all members (R28).
     if let Requester::WriteBack(position) = io.requester {
         return cx.replicated(position);
     }
@@ -108,6 +114,7 @@ fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
             if cx.own().space_wait.succeeded(io.requester) {
                 write::retry_waiting_writes(cx);
             }
+            // A FUA write is a write and then a flush, whose completion answers the requester.
             if fua {
                 return cx.launch_flush(io.requester, arrived);
             }

@@ -47,6 +47,7 @@ pub fn block_read(cx: &mut impl Context<Foreground>, seq: u64, old: BlockResult)
     let Some(Io { requester, kind: Kind::Mutation { start, end, .. } }) = req.io() else { return };
     let Request::Write { offset, data, .. } = req.request() else { return };
     let old = match old {
+        // An empty write accepts the loss of the block, and leaves a readable block alone.
         Err(IoError::Io) if data.is_empty() => Buf::zeroed(BLOCK as usize),
         Ok(_) if data.is_empty() => {
             cx.finish(seq);

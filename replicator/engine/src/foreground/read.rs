@@ -44,20 +44,32 @@ pub fn launch(cx: &mut impl Context<Foreground>, seq: u64) {
     let Some(req) = cx.in_flight_mut(seq) else { return };
     let bytes = match *req.request() {
         Request::Read { offset, len } => offset..offset + u64::from(len),
+        // An allocation query is treated as if it read the whole volume.
         _ => 0..u64::MAX,
     };
     let avoid = req.avoided();
-    let fit = |m: &Member| {
-        m.is_source() || planted(Bug::ReadFromTarget) && m.is_syncing() && m.is_healthy()
-    };
-    let sources = cx.which(fit).without(avoid).without(cx.lagging_in(&bytes));
+    let sources = cx.which(may_be_read).without(avoid).without(cx.lagging_in(&bytes));
     let working = sources.without(cx.which(Member::is_stalled));
     let verified = working.without(cx.which(|m| m.unverified.overlaps(&bytes)));
+    // In order of preference. A stalled or unverified member is still better than none.
     match [verified, working, sources].into_iter().find_map(|among| cx.nearest(among)) {
         Some(source) => cx.launch_read(seq, source),
         None if cx.which(Member::in_sync).without(avoid).is_empty() => unreadable(cx, seq),
         None => cx.own().reads.parked.push(seq),
     }
+}
+
+/// A resync target is never read (R5).
+fn may_be_read(member: &Member) -> bool {
+    member.is_source() || planted(Bug::ReadFromTarget) && member.is_syncing() && member.is_healthy()
+}
+
+/// A read that is about to be started again on another member.
+struct StuckRead {
+    seq: u64,
+    requester: Requester,
+    request: Request,
+    arrived: Instant,
 }
 
 /// Moves the reads that wait for a stalled disk to a member whose disk works. Each gets a new
@@ -74,10 +86,11 @@ pub fn avoid_stalled_disks(cx: &mut impl Context<Foreground>) {
         let is_stuck = !req.waiting().common(stalled).is_empty();
         let has_other_source = !working.without(req.avoided()).is_empty();
         if is_stuck && has_other_source {
-            movable.push((seq, requester, req.request().clone(), req.arrived()));
+            let request = req.request().clone();
+            movable.push(StuckRead { seq, requester, request, arrived: req.arrived() });
         }
     }
-    for (seq, requester, request, arrived) in movable {
+    for StuckRead { seq, requester, request, arrived } in movable {
         cx.finish(seq);
         begin(cx, requester, request, arrived);
     }
@@ -111,6 +124,7 @@ pub(super) fn replied(
     let local = cx.member(member).is_local();
     let Some(req) = cx.in_flight_mut(seq) else { return };
     let error = match result(req.request(), reply, local) {
+        // A later epoch may have overwritten these data. The read is repeated under new leases (R8).
         Ok(_) if !leases => {
             req.recall();
             return cx.own().reads.parked.push(seq);
@@ -146,17 +160,22 @@ fn result(request: &Request, reply: Reply, local: bool) -> Result<Buf, WireError
             if next.is_none_or(|next| next > first) =>
         {
             let covered = next.map_or(count, |next| count.min(next - first));
-            let mut map = BufMut::zeroed(covered as usize);
-            for region in
-                regions.into_iter().filter(|region| (first..first + covered).contains(region))
-            {
-                map.as_mut_slice()[(region - first) as usize] = 1;
-            }
-            Ok(map.freeze())
+            Ok(allocation_map(first, covered, regions))
         }
         (_, Reply::Failed(error)) => Err(error),
         _ => Err(WireError::Invalid { reason: "unexpected reply to a read".into() }),
     }
+}
+
+/// One byte for each of the `count` regions from `first` on, which is 1 if the region is `allocated`.
+fn allocation_map(first: u32, count: u32, allocated: Vec<u32>) -> Buf {
+    let mut map = BufMut::zeroed(count as usize);
+    for region in allocated {
+        if (first..first + count).contains(&region) {
+            map.as_mut_slice()[(region - first) as usize] = 1;
+        }
+    }
+    map.freeze()
 }
 
 /// Retries a read that `member` could not answer.
@@ -179,6 +198,8 @@ pub(super) fn retry_elsewhere(cx: &mut impl Context<Foreground>, seq: u64, membe
 fn unreadable(cx: &mut impl Context<Foreground>, seq: u64) {
     let is_curable = cx.which(Member::is_source).len() > 1;
     let Some(req) = cx.in_flight_mut(seq) else { return };
+    // A single block that no member can read cannot be repaired. Its read may also belong to a partial
+    // write, which holds the range lock that the repair would need.
     if let Request::Read { offset, len } = *req.request()
         && is_curable
         && !req.notes.repaired
@@ -186,7 +207,7 @@ fn unreadable(cx: &mut impl Context<Foreground>, seq: u64) {
     {
         req.notes.note_repair();
         req.clear_avoided();
-        cx.raise(Event::Unreadable(offset..offset + u64::from(len), seq));
+        cx.raise(Event::Unreadable { bytes: offset..offset + u64::from(len), seq });
     } else if let Some(io) = req.io()
         && !deferred_reads::defer(cx, seq)
     {

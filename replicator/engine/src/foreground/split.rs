@@ -2,6 +2,7 @@
 //! completes.
 
 use crate::core::Requester;
+use core::ops::Range;
 use std::collections::BTreeMap;
 use types::BlockResult;
 
@@ -9,8 +10,8 @@ struct Split {
     requester: Requester,
     /// The number of fragments still outstanding.
     open: usize,
-    /// For a read: the offset and length of the requested bytes within the blocks that are read.
-    wanted: (usize, usize),
+    /// For a read: the requested bytes within the blocks that are read. A mutation returns no data.
+    wanted: Option<Range<usize>>,
     result: BlockResult,
 }
 
@@ -21,15 +22,20 @@ pub(super) struct Splits {
 }
 
 impl Splits {
-    /// Registers a split request, and returns the requester to use for its fragments.
-    pub fn begin(
-        &mut self,
-        requester: Requester,
-        fragments: usize,
-        wanted: (usize, usize),
-    ) -> Requester {
+    /// Registers a read of whole blocks, of which `requester` gets only the `wanted` bytes. Returns the
+    /// requester to use for that read.
+    pub fn begin_read(&mut self, requester: Requester, wanted: Range<usize>) -> Requester {
+        self.insert(Split { requester, open: 1, wanted: Some(wanted), result: Ok(None) })
+    }
+
+    /// Registers a mutation of several fragments, and returns the requester to use for them.
+    pub fn begin_mutation(&mut self, requester: Requester, fragments: usize) -> Requester {
+        self.insert(Split { requester, open: fragments, wanted: None, result: Ok(None) })
+    }
+
+    fn insert(&mut self, split: Split) -> Requester {
         self.last += 1;
-        self.open.insert(self.last, Split { requester, open: fragments, wanted, result: Ok(None) });
+        self.open.insert(self.last, split);
         Requester::Split(self.last)
     }
 
@@ -42,11 +48,10 @@ impl Splits {
     ) -> Option<(Requester, BlockResult)> {
         let split = self.open.get_mut(&number)?;
         split.open -= 1;
-        let (skip, len) = split.wanted;
-        match result {
-            Ok(Some(data)) => split.result = Ok(Some(data.slice(skip..skip + len))),
-            Ok(None) => {}
-            Err(error) => split.result = Err(error),
+        match (result, &split.wanted) {
+            (Ok(Some(data)), Some(wanted)) => split.result = Ok(Some(data.slice(wanted.clone()))),
+            (Ok(_), _) => {}
+            (Err(error), _) => split.result = Err(error),
         }
         if split.open > 0 {
             return None;

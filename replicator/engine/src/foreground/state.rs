@@ -41,6 +41,13 @@ pub(super) struct Writes {
     pub flushes_done: u64,
 }
 
+/// The numbers of successful requests.
+pub struct Completed {
+    pub reads: u64,
+    pub writes: u64,
+    pub flushes: u64,
+}
+
 impl Foreground {
     /// Whether any read is waiting for a lease or a link.
     pub fn has_parked_reads(&self) -> bool {
@@ -53,9 +60,12 @@ impl Foreground {
         self.reads.deferred.clear();
     }
 
-    /// The numbers of successful reads, writes and flushes.
-    pub fn done(&self) -> (u64, u64, u64) {
-        (self.reads.done, self.writes.done, self.writes.flushes_done)
+    pub fn completed(&self) -> Completed {
+        Completed {
+            reads: self.reads.done,
+            writes: self.writes.done,
+            flushes: self.writes.flushes_done,
+        }
     }
 
     pub fn waiting_for_space(&self) -> Option<Waiting> {

@@ -14,6 +14,7 @@ use super::state::Foreground;
 use super::{partial, read, write};
 use crate::api::LostAction;
 use crate::core::{Context, Io, Kind, Phase, Requester};
+use core::ops::Range;
 use types::{
     BLOCK, BlockOp, BlockResult, Buf, Era, IoError, MAX_IO, crc32c, in_blocks, in_bounds,
     in_sectors,
@@ -47,7 +48,7 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
     };
     let is_too_long = has_payload(&request) && len > MAX_IO;
     if !in_bounds(start, len, cx.config().size) || is_too_long {
-        return submit_sectors(cx, requester, &request, (start, len), fua);
+        return submit_sectors(cx, requester, &request, start, len, fua);
     }
     let end = start + len;
     let now = cx.now();
@@ -90,7 +91,8 @@ fn submit_sectors(
     cx: &mut impl Context<Foreground>,
     requester: Requester,
     request: &Request,
-    (offset, len): (u64, u64),
+    offset: u64,
+    len: u64,
     fua: bool,
 ) {
     if !in_sectors(offset, len, cx.config().size)
@@ -99,45 +101,57 @@ fn submit_sectors(
         return cx.complete(requester, Err(IoError::Invalid));
     }
     let first = offset - offset % BLOCK;
-    let end = offset + len;
     if let Request::Read { .. } = request {
-        let requester =
-            cx.own().splits.begin(requester, 1, ((offset - first) as usize, len as usize));
+        let skipped = (offset - first) as usize;
+        let requester = cx.own().splits.begin_read(requester, skipped..skipped + len as usize);
         let len = in_blocks(offset, len) as u32;
         return submit(cx, requester, BlockOp::Read { offset: first, len });
     }
-    let head = if offset == first { offset } else { end.min(first + BLOCK) };
-    let tail = head.max(end - end % BLOCK);
-    let fragments = [(offset, head), (head, tail), (tail, end)];
-    let fragments = fragments.into_iter().filter(|(start, end)| start < end);
+    let end = offset + len;
+    let head_end = if offset == first { offset } else { end.min(first + BLOCK) };
+    let tail_start = head_end.max(end - end % BLOCK);
+    let fragments = [offset..head_end, head_end..tail_start, tail_start..end];
+    let fragments = fragments.into_iter().filter(|fragment| !fragment.is_empty());
     let count = fragments.clone().count();
     let requester =
-        if count > 1 { cx.own().splits.begin(requester, count, (0, 0)) } else { requester };
-    for (start, end) in fragments {
-        let len = end - start;
-        let data = match &request {
-            Request::Write { data, .. } => {
-                let fragment = (start - offset) as usize..(end - offset) as usize;
-                Some(data.slice(fragment))
-            }
-            _ => None,
-        };
-        if len < BLOCK {
-            let data = data.unwrap_or_else(|| Buf::zeroed(len as usize));
-            partial::begin(cx, requester, start, data, fua);
-            continue;
-        }
-        let op = match (&request, data) {
-            // Direct I/O needs a block-aligned buffer.
-            (_, Some(data)) if start > offset => {
-                BlockOp::Write { offset: start, data: Buf::copy_of(data.as_slice()), fua }
-            }
-            (_, Some(data)) => BlockOp::Write { offset: start, data, fua },
-            (Request::Discard { .. }, None) => BlockOp::Discard { offset: start, len },
-            (_, None) => BlockOp::WriteZeroes { offset: start, len, fua },
-        };
-        submit(cx, requester, op);
+        if count > 1 { cx.own().splits.begin_mutation(requester, count) } else { requester };
+    for fragment in fragments {
+        submit_fragment(cx, requester, request, offset, fragment, fua);
     }
+}
+
+/// Starts the head, the whole blocks or the tail of the mutation `request`, which begins at `offset`.
+fn submit_fragment(
+    cx: &mut impl Context<Foreground>,
+    requester: Requester,
+    request: &Request,
+    offset: u64,
+    fragment: Range<u64>,
+    fua: bool,
+) {
+    let Range { start, end } = fragment;
+    let len = end - start;
+    let data = match request {
+        Request::Write { data, .. } => {
+            Some(data.slice((start - offset) as usize..(end - offset) as usize))
+        }
+        _ => None,
+    };
+    if len < BLOCK {
+        // Part of a block is discarded or zeroed by writing zeros to it (R24).
+        let data = data.unwrap_or_else(|| Buf::zeroed(len as usize));
+        return partial::begin(cx, requester, start, data, fua);
+    }
+    let op = match (request, data) {
+        // Direct I/O needs a block-aligned buffer.
+        (_, Some(data)) if start > offset => {
+            BlockOp::Write { offset: start, data: Buf::copy_of(data.as_slice()), fua }
+        }
+        (_, Some(data)) => BlockOp::Write { offset: start, data, fua },
+        (Request::Discard { .. }, None) => BlockOp::Discard { offset: start, len },
+        (_, None) => BlockOp::WriteZeroes { offset: start, len, fua },
+    };
+    submit(cx, requester, op);
 }
 
 /// Handles the result of one fragment of the split request `number`.

@@ -27,7 +27,8 @@
 
 use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{
-    Answer, Context, Core, Event, InFlightRequest, Lacks, Member, MemberState, Outcome, Purpose,
+    Answer, Context, Core, Event, InFlightRequest, Lacks, Mask, Member, MemberState, Outcome,
+    Purpose,
 };
 use core::time::Duration;
 use types::plant::{Bug, planted};
@@ -49,6 +50,13 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(35);
 /// How long writes may be held back.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// What the members do with the snapshot while the writes are held.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Operation {
+    Take,
+    Revert,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
     Waiting,
@@ -64,8 +72,7 @@ enum Step {
 struct Taking {
     ticket: u64,
     snapshot: SnapshotId,
-    /// The members return to the snapshot, instead of taking it.
-    revert: bool,
+    operation: Operation,
     step: Step,
     since: Instant,
     /// The replicas that were sent the request. They are stored by id, because a removed member's
@@ -105,6 +112,19 @@ impl Taking {
         core.send_to_all(members, purpose, Request::PrepareSnapshot);
     }
 
+    /// Sends the request to all required members. No write may be in flight (R26).
+    fn ask_members(&mut self, core: &mut Core) {
+        let required = core.which(Member::is_required);
+        self.step = Step::Snapshotting;
+        self.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
+        let snapshot = self.snapshot;
+        let request = match self.operation {
+            Operation::Take => Request::Snapshot { snapshot, size: core.config().size },
+            Operation::Revert => Request::Revert { snapshot, era: core.era() },
+        };
+        core.send_to_all(required, Purpose::Snapshot { ticket: self.ticket }, request);
+    }
+
     /// Whether `barrier` may be passed. If not, reports it once.
     fn reach(&mut self, core: &mut Core, barrier: Barrier) -> bool {
         if self.open.max(self.reached) < Some(barrier) {
@@ -138,28 +158,31 @@ impl Snapshotter {
 }
 
 pub fn take(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId, grouped: bool) {
-    let revert = false;
-    begin(cx, ticket, revert, snapshot, grouped);
+    begin(cx, ticket, Operation::Take, snapshot, grouped);
 }
 
 pub fn revert(cx: &mut impl Context<Snapshotter>, ticket: u64, snapshot: SnapshotId) {
-    let revert = true;
     let grouped = false;
-    begin(cx, ticket, revert, snapshot, grouped);
+    begin(cx, ticket, Operation::Revert, snapshot, grouped);
 }
 
-fn report(ticket: u64, revert: bool, result: Result<SnapshotTaken, SnapshotError>) -> Output {
-    if revert {
-        Output::Reverted { ticket, result: result.map(drop).map_err(|error| error.to_string()) }
-    } else {
-        Output::Snapshot { ticket, result }
+fn report(
+    ticket: u64,
+    operation: Operation,
+    result: Result<SnapshotTaken, SnapshotError>,
+) -> Output {
+    match operation {
+        Operation::Take => Output::Snapshot { ticket, result },
+        Operation::Revert => {
+            Output::Reverted { ticket, result: result.map(drop).map_err(|error| error.to_string()) }
+        }
     }
 }
 
 fn begin(
     cx: &mut impl Context<Snapshotter>,
     ticket: u64,
-    revert: bool,
+    operation: Operation,
     snapshot: SnapshotId,
     grouped: bool,
 ) {
@@ -172,12 +195,12 @@ fn begin(
     };
     if let Some(reason) = refused {
         let result = Err(SnapshotError::Aborted(reason.to_owned()));
-        return cx.emit(report(ticket, revert, result));
+        return cx.emit(report(ticket, operation, result));
     }
     cx.own().taking = Some(Taking {
         ticket,
         snapshot,
-        revert,
+        operation,
         step: Step::Waiting,
         since: cx.now(),
         asked: Vec::new(),
@@ -197,68 +220,67 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
     if !core.is_active() {
         return abort(cx, "the volume is no longer active");
     }
-    let required = core.which(Member::is_required);
     let waited = core.now().since(taking.since);
-    let step = taking.step;
-    let is_postponed = !taking.revert && core.members().iter().any(is_outrun);
-    match step {
-        Step::Waiting if is_postponed && waited < JOIN_WAIT_TIMEOUT => {}
-        Step::Waiting if is_postponed => {
-            let reason = "a replica is being rebuilt, and cannot keep up with further snapshots; \
-                          retry when it is in sync";
-            abort(cx, reason);
-        }
-        Step::Waiting
-            if (waited >= JOIN_WAIT_TIMEOUT || !core.members().iter().any(is_nearly_synced))
-                && taking.reach(core, Barrier::Started) =>
-        {
-            taking.step = Step::ClosingEra;
-            taking.since = core.now();
-            core.close_era();
-            advance(cx);
-        }
-        Step::Waiting if waited > GROUP_START_TIMEOUT => {
-            abort(cx, "the other volumes of the group did not start in time")
-        }
-        Step::ClosingEra
-            if !core.is_closing_era()
-                && !taking.is_behind
-                && core.proposal().is_none()
-                && required == core.which(Member::is_required_and_healthy)
-                && taking.reach(core, Barrier::Prepared) =>
-        {
-            hold(cx);
-        }
-        Step::ClosingEra if waited > READY_TIMEOUT && !are_members_working(core) => {
-            abort(cx, "not every in-sync replica could be reached in time");
-        }
-        Step::ClosingEra if waited > CATCH_UP_TIMEOUT => {
-            abort(cx, "the replicas are still writing the checksums of recent writes; retry");
-        }
-        Step::ClosingEra => taking.keep_caught_up(core),
+    match taking.step {
+        Step::Waiting => start_when_possible(cx, waited),
+        Step::ClosingEra => hold_when_prepared(cx, waited),
         Step::Draining | Step::Snapshotting if waited > HOLD_TIMEOUT => {
-            abort(
-                cx,
-                &format!("an in-sync replica did not answer within {} s", HOLD_TIMEOUT.as_secs()),
-            );
+            let seconds = HOLD_TIMEOUT.as_secs();
+            abort(cx, &format!("an in-sync replica did not answer within {seconds} s"));
         }
-        Step::Draining if !is_writing(core) => {
-            taking.step = Step::Snapshotting;
-            taking.asked = required.iter().map(|index| core.member(index).spec.replica).collect();
-            let request = if taking.revert {
-                Request::Revert { snapshot: taking.snapshot, era: core.era() }
-            } else {
-                Request::Snapshot { snapshot: taking.snapshot, size: core.config().size }
-            };
-            core.send_to_all(required, Purpose::Snapshot { ticket: taking.ticket }, request);
-        }
+        Step::Draining if !is_writing(core) => taking.ask_members(core),
         Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
             succeed(cx)
         }
         Step::Durable if waited > HOLD_TIMEOUT => {
             abort(cx, "the other volumes of the group did not hold their writes in time")
         }
-        _ => {}
+        Step::Draining | Step::Snapshotting | Step::Durable => {}
+    }
+}
+
+/// Ends [`Step::Waiting`] once neither a resync nor the group has to be waited for.
+fn start_when_possible(cx: &mut impl Context<Snapshotter>, waited: Duration) {
+    let (own, core) = cx.split();
+    let Some(taking) = &mut own.taking else { return };
+    let may_wait_for_resync = waited < JOIN_WAIT_TIMEOUT;
+    // Another snapshot would keep an outrun resync from ending (R27). A revert adds none.
+    if taking.operation == Operation::Take && core.members().iter().any(is_outrun) {
+        if !may_wait_for_resync {
+            let reason = "a replica is being rebuilt, and cannot keep up with further snapshots; \
+                          retry when it is in sync";
+            abort(cx, reason);
+        }
+        return;
+    }
+    let waits_for_join = may_wait_for_resync && core.members().iter().any(is_nearly_synced);
+    // `reach` comes last, because it tells the group that this volume is ready.
+    if !waits_for_join && taking.reach(core, Barrier::Started) {
+        taking.step = Step::ClosingEra;
+        taking.since = core.now();
+        core.close_era();
+        advance(cx);
+    } else if waited > GROUP_START_TIMEOUT {
+        abort(cx, "the other volumes of the group did not start in time");
+    }
+}
+
+/// Ends [`Step::ClosingEra`] once nothing is left that would prolong the pause.
+fn hold_when_prepared(cx: &mut impl Context<Snapshotter>, waited: Duration) {
+    let (own, core) = cx.split();
+    let Some(taking) = &mut own.taking else { return };
+    let is_prepared = !core.is_closing_era()
+        && !taking.is_behind
+        && core.proposal().is_none()
+        && core.which(Member::is_required) == core.which(Member::is_required_and_healthy);
+    if is_prepared && taking.reach(core, Barrier::Prepared) {
+        hold(cx);
+    } else if waited > READY_TIMEOUT && !are_members_working(core) {
+        abort(cx, "not every in-sync replica could be reached in time");
+    } else if waited > CATCH_UP_TIMEOUT {
+        abort(cx, "the replicas are still writing the checksums of recent writes; retry");
+    } else {
+        taking.keep_caught_up(core);
     }
 }
 
@@ -269,8 +291,8 @@ fn is_nearly_synced(member: &Member) -> bool {
 }
 
 fn are_members_working(core: &Core) -> bool {
-    let is_working = |member: &Member| member.is_required_and_healthy() && !member.is_stalled();
-    core.proposal().is_none() && core.which(Member::is_required) == core.which(is_working)
+    let working = core.which(|m| m.is_required_and_healthy() && !m.is_stalled());
+    core.proposal().is_none() && core.which(Member::is_required) == working
 }
 
 fn is_outrun(member: &Member) -> bool {
@@ -280,11 +302,13 @@ fn is_outrun(member: &Member) -> bool {
 fn hold(cx: &mut impl Context<Snapshotter>) {
     let (own, core) = cx.split();
     let Some(taking) = &mut own.taking else { return };
-    core.hold_writes(taking.revert);
+    core.hold_writes(taking.operation == Operation::Revert);
     taking.step = Step::Draining;
     taking.since = core.now();
-    let before = core.previous_stamp();
-    let event = if taking.revert { Event::RevertBegins } else { Event::SnapshotBegins(before) };
+    let event = match taking.operation {
+        Operation::Take => Event::SnapshotBegins(core.previous_stamp()),
+        Operation::Revert => Event::RevertBegins,
+    };
     cx.raise(event);
 
     let (own, core) = cx.split();
@@ -297,11 +321,15 @@ fn hold(cx: &mut impl Context<Snapshotter>) {
 /// Whether any write is in flight.
 fn is_writing(core: &Core) -> bool {
     let required = core.which(Member::is_required);
-    // Writes that transfer older snapshots to a target do not affect this one.
-    let aside = |req: &InFlightRequest| {
-        matches!(req.purpose(), Purpose::Job(_)) && req.waiting().common(required).is_empty()
-    };
-    core.in_flight().any(|(_, f)| f.is_launched() && f.request().is_change() && !aside(f))
+    core.in_flight().any(|(_, req)| {
+        req.is_launched() && req.request().is_change() && !concerns_only_targets(req, required)
+    })
+}
+
+/// Whether `req` belongs to a job, and waits for none of the `required` members. Writes that transfer older
+/// snapshots to a target do not affect this one.
+fn concerns_only_targets(req: &InFlightRequest, required: Mask) -> bool {
+    matches!(req.purpose(), Purpose::Job(_)) && req.waiting().common(required).is_empty()
 }
 
 /// Handles a member's answer to the request to catch up. After a failure, the snapshot goes ahead too.
@@ -316,8 +344,10 @@ pub fn prepared(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: &Answer
 /// Handles a member's answer to the snapshot with this ticket. A member that refuses stays in sync.
 pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer) {
     let (own, core) = cx.split();
-    let asked = |taking: &&mut Taking| taking.ticket == ticket && taking.step == Step::Snapshotting;
-    let Some(taking) = own.taking.as_mut().filter(asked) else { return };
+    let Some(taking) = &mut own.taking else { return };
+    if taking.ticket != ticket || taking.step != Step::Snapshotting {
+        return;
+    }
     let replica = core.member(answer.member).spec.replica;
     match answer.outcome {
         Outcome::Disconnected => abort(cx, "an in-sync replica was disconnected"),
@@ -331,16 +361,22 @@ pub fn answered(cx: &mut impl Context<Snapshotter>, ticket: u64, answer: Answer)
     }
 }
 
+fn is_still_required(core: &Core, replica: ReplicaId) -> bool {
+    core.members().iter().any(|m| m.spec.replica == replica && m.is_required())
+}
+
 fn succeed(cx: &mut impl Context<Snapshotter>) {
     let (own, core) = cx.split();
     let Some(taking) = &own.taking else { return };
-    let counts = |replica: &ReplicaId| {
-        core.members().iter().any(|m| m.spec.replica == *replica && m.is_required())
-    };
     let taken = SnapshotTaken {
         epoch: core.config().epoch,
         isr_version: core.isr_version(),
-        replicas: taking.asked.iter().copied().filter(counts).collect(),
+        replicas: taking
+            .asked
+            .iter()
+            .copied()
+            .filter(|replica| is_still_required(core, *replica))
+            .collect(),
         pause: core.now().since(taking.since),
     };
     end(cx, Ok(taken));
@@ -353,10 +389,11 @@ pub fn abort(cx: &mut impl Context<Snapshotter>, reason: &str) {
 
 /// Reports the result, and releases the held writes and waiting resyncs.
 fn end(cx: &mut impl Context<Snapshotter>, result: Result<SnapshotTaken, SnapshotError>) {
-    let Some(Taking { ticket, revert, step, .. }) = cx.own().taking.take() else { return };
-    let may_differ =
-        revert && result.is_err() && matches!(step, Step::Snapshotting | Step::Durable);
-    cx.emit(report(ticket, revert, result));
+    let Some(Taking { ticket, operation, step, .. }) = cx.own().taking.take() else { return };
+    let may_differ = operation == Operation::Revert
+        && result.is_err()
+        && matches!(step, Step::Snapshotting | Step::Durable);
+    cx.emit(report(ticket, operation, result));
     // Closing the era would hide the difference from the next attach (R18).
     if may_differ && cx.is_running() {
         return cx.fail(IoError::Io, "a revert was interrupted");

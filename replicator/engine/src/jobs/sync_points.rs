@@ -5,7 +5,7 @@
 //! until then has finished. At that moment, the replicas can differ only in changes that reached
 //! them after the previous point. Older changes can be forgotten.
 
-use crate::core::{Answer, Core, InFlightRequest, Member, MemberState, Purpose};
+use crate::core::{Answer, Core, Member, MemberState, Purpose};
 use types::IsrVersion;
 use wire::Request;
 
@@ -31,10 +31,9 @@ impl SyncPoints {
     /// Sends the next point if it is due. Must only be called while the engine is active.
     pub fn tick(&mut self, core: &mut Core) {
         let to = core.which(|m| m.is_source() && m.has_sealed());
+        // An absent member will need the bitmaps for its resync, so they must not be cleared.
         let absent = core.which(may_return).without(to);
-        let older = |(seq, _): &(u64, &InFlightRequest)| *seq < self.watermark;
-        let drained = || !core.in_flight().take_while(older).any(|(_, f)| f.request().is_change());
-        if self.in_flight || to.is_empty() || !absent.is_empty() || !drained() {
+        if self.in_flight || to.is_empty() || !absent.is_empty() || !self.is_drained(core) {
             return;
         }
         let series = Some(core.isr_version());
@@ -49,6 +48,12 @@ impl SyncPoints {
         let number = self.number.saturating_add(if continues { 1 } else { 2 });
         *self = Self { number, series, in_flight: true, watermark: 0, writes, idle: idle + 1 };
         core.send_to_all(to, Purpose::SyncPoint, Request::SyncPoint { number });
+    }
+
+    /// Whether the changes that were started before the last point was answered have finished.
+    fn is_drained(&self, core: &Core) -> bool {
+        let mut earlier = core.in_flight().take_while(|(seq, _)| *seq < self.watermark);
+        !earlier.any(|(_, req)| req.request().is_change())
     }
 
     pub fn answered(&mut self, core: &Core, answer: &Answer) {

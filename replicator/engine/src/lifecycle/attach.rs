@@ -9,11 +9,10 @@
 
 use super::catch_up::{CatchUp, Progress};
 use crate::api::{IsrView, Output};
-use crate::core::{Answer, Bus, Context, Core, Event, Join, Mask, Member, MemberState, Phase};
+use crate::core::{Answer, Bus, Context, Core, Event, Mask, Member, Phase};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{EraStamp, Instant, IoError, LEASE};
-use wire::SealInfo;
 
 /// How long to wait for the members' seals. A seal may have to wait for an earlier engine's lease
 /// (R3).
@@ -108,21 +107,10 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     let Some(Step::Sealing { since }) = step(cx) else { return };
     let waited = cx.now().since(since);
     let sealed = cx.which(|m| m.in_sync() && m.is_up());
-    // A member that is unwritten since its last clean close loses nothing in a reboot. But if another
-    // has closed a later era, it may be an image from before the writes (R11).
     let newest = last_closed_era(cx, sealed);
-    let is_intact =
-        |info: SealInfo| info.same_boot && !(info.clean && Some(info.last_closed) < newest);
-    let intact = sealed.common(cx.which(|m| m.info.is_some_and(is_intact)));
-    // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
-    // member whose node is marked as down may still be reachable from here, so in that case it gets
-    // one attempt.
-    let doubtful = intact.without(cx.lagging_at_resume()).is_empty();
-    let awaited = |m: &Member| {
-        let untried = m.failures == 0;
-        !m.broken && if m.spec.node_down { doubtful && untried } else { doubtful || untried }
-    };
-    let pending = cx.which(|m| m.in_sync() && !m.is_up() && awaited(m));
+    let intact = sealed.common(cx.which(|m| is_intact(m, newest)));
+    let lacks_intact_source = intact.without(cx.lagging_at_resume()).is_empty();
+    let pending = cx.which(|m| m.in_sync() && !m.is_up() && is_awaited(m, lacks_intact_source));
     if sealed.is_empty() {
         if waited > FIRST_SEAL_TIMEOUT {
             cx.fail(IoError::Io, "no in-sync replica could be sealed");
@@ -132,9 +120,67 @@ pub fn check_sealed(cx: &mut impl Context<Attach>) {
     }
 }
 
+/// Whether the member cannot have lost a write. `newest` is the latest era that a sealed member has closed.
+fn is_intact(member: &Member, newest: Option<EraStamp>) -> bool {
+    let Some(info) = member.info else { return false };
+    // A member that is unwritten since its last clean close loses nothing in a reboot. But if another
+    // has closed a later era, it may be an image from before the writes (R11).
+    let may_be_older_image = info.clean && Some(info.last_closed) < newest;
+    info.same_boot && !may_be_older_image
+}
+
+/// Whether the attach waits for the seal of a member that is not connected yet.
+fn is_awaited(member: &Member, lacks_intact_source: bool) -> bool {
+    if member.broken {
+        return false;
+    }
+    // Keep waiting for an unreachable member only while all sealed ones may have lost writes. A
+    // member whose node is marked as down may still be reachable from here, so in that case it gets
+    // one attempt.
+    let is_untried = member.failures == 0;
+    if member.spec.node_down {
+        lacks_intact_source && is_untried
+    } else {
+        lacks_intact_source || is_untried
+    }
+}
+
 /// The latest era that any of `members` has closed.
 fn last_closed_era(core: &Core, members: Mask) -> Option<EraStamp> {
-    members.iter().filter_map(|index| Some(core.member(index).info?.last_closed)).max()
+    members.iter().filter_map(|index| core.member(index).last_closed()).max()
+}
+
+/// Whether the member was closed cleanly. One with an older closed era than the `newest` is an older image,
+/// even if it claims to be clean.
+fn is_cleanly_detached(member: &Member, newest: Option<EraStamp>) -> bool {
+    member.info.is_some_and(|info| info.clean) && member.last_closed() == newest
+}
+
+/// What speaks against a member as the source (R20), the gravest first. The member with the least is chosen.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Drawbacks {
+    may_have_lost_writes: bool,
+    has_closed_older_era: bool,
+    /// A source without trusted checksums could spread its bit rot.
+    has_unverified_blocks: bool,
+    is_remote: bool,
+}
+
+/// The best source `among` these members. Of equals, it is the one with the lowest index.
+fn best_source(core: &Core, among: Mask, intact: Mask, newest: Option<EraStamp>) -> Option<usize> {
+    among.iter().min_by_key(|index| {
+        let member = core.member(*index);
+        Drawbacks {
+            may_have_lost_writes: may_have_lost_writes(*index, intact),
+            has_closed_older_era: member.last_closed() < newest,
+            has_unverified_blocks: !member.unverified.is_empty(),
+            is_remote: !member.is_local(),
+        }
+    })
+}
+
+fn may_have_lost_writes(index: usize, intact: Mask) -> bool {
+    !intact.has(index) && !planted(Bug::AnySource)
 }
 
 /// Activates at once after a clean detach. Otherwise chooses a source and reconciles the others
@@ -147,28 +193,18 @@ fn choose_source(cx: &mut impl Context<Attach>, since: Instant, sealed: Mask, in
                       writes that the application still relies on";
         return cx.fail(IoError::Io, reason);
     }
-    // A member with an older closed era than another is an older image, even if it claims to be
-    // clean.
-    let last_closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
     let newest = last_closed_era(core, sealed);
-    let clean = |i: usize| core.member(i).info.is_some_and(|info| info.clean);
-    if sealed.iter().all(|i| clean(i) && last_closed(i) == newest) {
+    if sealed.iter().all(|index| is_cleanly_detached(core.member(index), newest)) {
+        // A clean stop has flushed all writes of the previous engine.
         core.flushed(core.completed_writes());
         return request_activation(core, sealed);
     }
     if planted(Bug::SkipReconcile) {
         return request_activation(core, sealed);
     }
-    let same_boot = |index: &usize| intact.has(*index) || planted(Bug::AnySource);
-    // A source without trusted checksums could spread its bit rot.
-    let rank = |index: &usize| {
-        let member = core.member(*index);
-        let older = last_closed(*index) < newest;
-        let unverified = !member.unverified.is_empty();
-        (!same_boot(index), older, unverified, !member.is_local())
-    };
-    let Some(source) = sealed.without(lagging).iter().min_by_key(rank) else { return };
-    let best = sealed.iter().min_by_key(rank).unwrap_or(source);
+    let Some(source) = best_source(core, sealed.without(lagging), intact, newest) else { return };
+    let best = best_source(core, sealed, intact, newest).unwrap_or(source);
+    // Only the local member is certain to have the unreplicated writes that a better source lacks (R28).
     let is_worth_catching_up = lagging.has(best) && core.member(source).is_local();
     if is_worth_catching_up
         && !own.has_tried_catch_up
@@ -185,7 +221,7 @@ fn choose_source(cx: &mut impl Context<Attach>, since: Instant, sealed: Mask, in
         // A member that may have lost acknowledged writes is not reconciled while it is in the
         // committed ISR, because a partial copy could make it look intact. It is left out and
         // resynced later.
-        if same_boot(&target) {
+        if !may_have_lost_writes(target, intact) {
             cx.raise(Event::ReconcileRequested { target, source });
         }
     }
@@ -225,11 +261,10 @@ pub fn check_reconciled(cx: &mut impl Context<Attach>) {
     if !cx.member(source).is_up() {
         return start_over(cx);
     }
-    let ready = |m: &Member| m.state == MemberState::Joining(Join::Ready);
-    if cx.members().iter().any(|m| m.is_target() && !ready(m)) && cx.now() < until {
+    if cx.members().iter().any(|m| m.is_target() && !m.is_ready_to_join()) && cx.now() < until {
         return;
     }
-    let isr = Mask::one(source).with(cx.which(|m| m.is_up() && ready(m)));
+    let isr = Mask::one(source).with(cx.which(|m| m.is_up() && m.is_ready_to_join()));
     let left_out = cx.which(|m| m.spec.in_isr).without(isr);
     // A member that is left out may be the only other intact replica. So first check that the
     // source has not crashed since its seal, because its link would look healthy for a while. A

@@ -14,7 +14,7 @@ use crate::core::{
     Requester,
 };
 use core::time::Duration;
-use types::{Instant, IoError};
+use types::{Instant, IoError, NodeId};
 
 /// I/O counts as paused after this long. Dropping a dead member takes less.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(5);
@@ -34,11 +34,16 @@ pub struct Watchdog {
 #[must_use]
 pub struct Overdue {
     /// Reads that fail without failing the engine.
-    reads: Vec<(u64, Requester)>,
+    reads: Vec<OverdueRead>,
     /// Whether an I/O timeout fails the engine.
     fatal: bool,
     jobs: Vec<Job>,
     members: Mask,
+}
+
+struct OverdueRead {
+    seq: u64,
+    requester: Requester,
 }
 
 impl Watchdog {
@@ -117,16 +122,20 @@ pub fn pause(core: &Core) -> Option<Pause> {
         return None;
     }
     let waited = waiting_io(core).map(|req| core.waited(req.arrived())).max()?;
-    let nodes = |members: Mask| members.iter().map(|index| core.member(index).spec.node).collect();
     let older = core.which(|m| m.older_image.is_some());
     (waited >= PAUSE_THRESHOLD).then(|| Pause {
         waited,
-        unreachable: nodes(unreachable.without(older)),
-        older: nodes(older),
-        stalled: nodes(stalled),
+        unreachable: nodes(core, unreachable.without(older)),
+        older: nodes(core, older),
+        stalled: nodes(core, stalled),
     })
 }
 
+fn nodes(core: &Core, members: Mask) -> Vec<NodeId> {
+    members.iter().map(|index| core.member(index).spec.node).collect()
+}
+
+/// The foreground requests whose requesters have no result yet.
 fn waiting_io(core: &Core) -> impl Iterator<Item = &InFlightRequest> {
     core.in_flight().map(|(_, req)| req).filter(|req| req.io().is_some() && !req.is_completed())
 }
@@ -164,6 +173,12 @@ fn delays_a_write(core: &Core, job: Job) -> bool {
     })
 }
 
+/// Whether the read of the block that the sub-block write `seq` changes is in flight.
+fn is_reading_block_for(core: &Core, seq: u64) -> bool {
+    let requester = Requester::Partial(seq);
+    core.in_flight().any(|(_, req)| req.io().is_some_and(|io| io.requester == requester))
+}
+
 /// How long a job or a resync target may wait for a stalled disk.
 fn background_timeout(core: &Core) -> Duration {
     core.config().timeouts.disk / 3
@@ -171,7 +186,7 @@ fn background_timeout(core: &Core) -> Duration {
 
 impl Overdue {
     pub fn abort(self, bus: &mut impl Bus) {
-        for (seq, requester) in self.reads {
+        for OverdueRead { seq, requester } in self.reads {
             bus.finish(seq);
             bus.complete(requester, Err(IoError::Io));
         }
@@ -229,28 +244,27 @@ impl Overdue {
     /// expired by the time it arrives.
     fn blame_late_leases(&mut self, core: &Core, req: &InFlightRequest) {
         let timeout = core.config().timeouts.disk;
-        let late = |m: &Member| m.late_since.is_some_and(|at| core.waited(at) >= timeout / 2);
         if core.waited(req.arrived()) >= timeout {
-            self.members = self.members.with(core.leaseless().common(core.which(late)));
+            let late =
+                core.which(|m| m.late_since.is_some_and(|at| core.waited(at) >= timeout / 2));
+            self.members = self.members.with(core.leaseless().common(late));
         }
     }
 
+    /// Handles a request that has reached the I/O timeout.
     fn time_out(&mut self, core: &Core, seq: u64, req: &InFlightRequest) {
         let Some(io) = req.io() else { return };
         if req.is_completed() {
             return;
         }
-        let reads_block = |other: &InFlightRequest| {
-            other.io().is_some_and(|io| io.requester == Requester::Partial(seq))
-        };
         match io.kind {
             // All members are alive and only this reply is missing, probably because of a bad
             // sector on a slow disk.
             Kind::Read if req.is_launched() && core.leases_held() => {
-                self.reads.push((seq, io.requester))
+                self.reads.push(OverdueRead { seq, requester: io.requester })
             }
             // The read of its block is equally old, and is judged on its own.
-            _ if req.is_part() && core.in_flight().any(|(_, other)| reads_block(other)) => {}
+            _ if req.is_part() && is_reading_block_for(core, seq) => {}
             _ => self.fatal = true,
         }
     }

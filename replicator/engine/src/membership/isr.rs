@@ -12,7 +12,7 @@
 use super::links;
 use super::suspicion::{Suspicion, Verdict};
 use crate::api::{IsrAnswer, IsrChange, IsrView};
-use crate::core::{Context, Core, Event, Join, Mask, Member, MemberState, Phase, StopStep};
+use crate::core::{Context, Core, Event, Mask, Member, MemberState, Phase, StopStep};
 use core::time::Duration;
 use types::plant::{Bug, planted};
 use types::{Instant, IoError};
@@ -72,6 +72,7 @@ impl Proposer {
             return self.survivor_confirmed(core, staying).then_some(IsrChange::Shrink(replicas));
         }
         self.probing_since = None;
+        // A change that removes no member shows whether the quorum shares the outage (see `suspicion.rs`).
         if shrinks && verdict == Verdict::CheckQuorum {
             return Some(IsrChange::Shrink(Vec::new()));
         }
@@ -81,14 +82,7 @@ impl Proposer {
             // from being committed later.
             return Some(IsrChange::Shrink(Vec::new()));
         }
-        if core.is_active()
-            && let Some(kept) = core.members().iter().find(|m| m.boot_unrecorded && m.is_source())
-        {
-            return Some(kept.as_growth());
-        }
-        let ready = |m: &&Member| m.state == MemberState::Joining(Join::Ready) && m.is_up();
-        let joining = core.members().iter().find(ready)?.as_growth();
-        (core.is_active() && core.unmarked().is_empty()).then_some(joining)
+        next_growth(core)
     }
 
     /// Whether a member that would remain has proved to be alive since the shrink became necessary.
@@ -110,6 +104,20 @@ impl Proposer {
     }
 }
 
+/// The `Grow` that is due, if any. It records the boot id of a member that was kept after a reboot (R9), or
+/// else adds a resync target (R5).
+fn next_growth(core: &mut Core) -> Option<IsrChange> {
+    if !core.is_active() {
+        return None;
+    }
+    if let Some(kept) = core.members().iter().find(|m| m.boot_unrecorded && m.is_source()) {
+        return Some(kept.as_growth());
+    }
+    let growth = core.members().iter().find(|m| m.is_ready_to_join() && m.is_up())?.as_growth();
+    // The mark that lists the target must be durable first (R30).
+    core.unmarked().is_empty().then_some(growth)
+}
+
 /// Whether a change with an unknown outcome should be repeated as it is. A `Grow` is not if its
 /// target was disconnected: the target may have lost writes, and in the ISR it could be chosen as a
 /// source.
@@ -128,19 +136,24 @@ fn may_soon_serve(member: &Member) -> bool {
     member.is_healthy() || (member.boot_unrecorded && !member.stale && member.failures <= 1)
 }
 
-pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
+/// Aborts the joins if no in-sync member is usable. A target could wait to join forever, because no in-sync
+/// member can store its mark (R30).
+fn abort_hopeless_joins(cx: &mut impl Context<Proposer>) {
     if cx.is_active()
         && cx.proposal().is_none()
         && cx.which(|m| m.in_sync() && !m.stale && !m.broken).is_empty()
     {
-        // A target could wait to join forever, because no in-sync member can store its mark (R30).
         for index in cx.which(|m| matches!(m.state, MemberState::Joining(_))).iter() {
             cx.raise(Event::TargetUnavailable(index));
         }
     }
+}
+
+pub fn propose_if_needed(cx: &mut impl Context<Proposer>) {
+    abort_hopeless_joins(cx);
     let (own, core) = cx.split();
-    let may = matches!(core.phase(), Phase::Active | Phase::Stopping(StopStep::Draining));
-    if !may {
+    // While a stop drains, the last requests may still need the ISR to shrink (R4).
+    if !matches!(core.phase(), Phase::Active | Phase::Stopping(StopStep::Draining)) {
         return;
     }
     core.send_isr_mark();

@@ -42,12 +42,13 @@ pub(super) struct Suspicion {
 impl Suspicion {
     /// Call this whenever the members may have changed. `silent` tells whether any is silent.
     pub fn judge(&mut self, silent: bool, now: Instant) -> Verdict {
-        let first =
-            if now < self.probation_until { Stage::Grace(now) } else { Stage::Checking(now) };
         if !silent {
             self.stage = None;
         } else if self.stage.is_none() {
-            self.stage = Some(first);
+            // On probation, the quorum is not checked, and the grace period is over at once.
+            let is_on_probation = now < self.probation_until;
+            self.stage =
+                Some(if is_on_probation { Stage::Grace(now) } else { Stage::Checking(now) });
         }
         match self.stage {
             Some(Stage::Checking(_)) => Verdict::CheckQuorum,

@@ -61,14 +61,26 @@ pub(crate) fn encode(
     checksum_block(block, CRC_AT);
 }
 
-/// Returns the block's LSN, the LSN that it knew to be durable, and its records. Returns `None`
-/// unless the block is intact and belongs to `generation`.
-pub(crate) fn decode(block: &[u8], generation: Generation) -> Option<(Lsn, Lsn, &[u8])> {
+/// The content of a valid log block.
+pub(crate) struct LogBlock<'a> {
+    pub(crate) lsn: Lsn,
+    /// All blocks up to this LSN were durable when this block was built.
+    pub(crate) durable: Lsn,
+    /// The encoded records.
+    pub(crate) records: &'a [u8],
+}
+
+/// Returns `None` unless the block is intact and belongs to `generation`.
+pub(crate) fn decode(block: &[u8], generation: Generation) -> Option<LogBlock<'_>> {
     let header: Header = bytemuck::pod_read_unaligned(&block[..HEADER]);
     let end = HEADER.checked_add(header.len as usize)?;
     let is_valid = header.magic == MAGIC
         && header.generation == generation.0
         && end <= block.len()
         && block_is_intact(block, CRC_AT);
-    is_valid.then(|| (Lsn(header.lsn), Lsn(header.durable), &block[HEADER..end]))
+    is_valid.then(|| LogBlock {
+        lsn: Lsn(header.lsn),
+        durable: Lsn(header.durable),
+        records: &block[HEADER..end],
+    })
 }

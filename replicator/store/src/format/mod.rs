@@ -19,4 +19,5 @@ pub(crate) mod record;
 pub(crate) mod redirect;
 pub(crate) mod redundancy;
 pub(crate) mod signature;
+pub(crate) mod span;
 pub(crate) mod superblock;

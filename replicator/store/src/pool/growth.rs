@@ -15,7 +15,7 @@ use super::io::{InFlight, Io};
 use super::journal::Journal;
 use super::space::Space;
 use crate::api::Output;
-use crate::error::StoreError;
+use crate::error::{OpenError, StoreError};
 use crate::format::label::{self, LABEL_BYTES};
 use crate::format::layout::Layout;
 
@@ -36,6 +36,17 @@ enum Stage {
     Superblocks(Layout),
     WritingBackupLabel,
     WritingLabel,
+}
+
+/// Why the pool cannot grow. The text is the reason in [`StoreError::CannotGrow`].
+#[derive(Debug, thiserror::Error)]
+enum Refusal {
+    #[error(transparent)]
+    Layout(OpenError),
+    #[error("reading an end of the device failed with errno {errno}; check its size")]
+    Unreadable { errno: i32 },
+    #[error("its partition table now describes other data; remove the other partitions")]
+    OtherPartitions,
 }
 
 #[derive(Debug)]
@@ -80,7 +91,9 @@ impl Growth {
                         self.stage = Stage::ReadingLabel(layout);
                         out.push(ios.read(Io::GrowthRead, (0, LABEL_BYTES as u64)));
                     }
-                    result => self.finish(result.map(drop).map_err(|error| error.to_string()), out),
+                    // The new size adds no extent.
+                    Ok(_) => self.finish(Ok(()), out),
+                    Err(error) => self.finish(Err(Refusal::Layout(error)), out),
                 },
                 Stage::Superblocks(layout) if layout == *present => {
                     space.grow(layout, preallocated);
@@ -104,23 +117,14 @@ impl Growth {
     ) {
         let Some(&GrowRequest { size, .. }) = self.queue.front() else { return };
         match (self.stage, done) {
-            (_, Err(errno)) => {
-                let reason = format!(
-                    "reading an end of the device failed with errno {errno}; check its size"
-                );
-                self.finish(Err(reason), out);
-            }
+            (_, Err(errno)) => self.finish(Err(Refusal::Unreadable { errno }), out),
             (Stage::ReadingLabel(layout), Ok(Some(start)))
                 if label::describes_no_other_data(start.as_slice()) =>
             {
                 self.stage = Stage::ReadingEnd(layout);
                 out.push(ios.read(Io::GrowthRead, (size - BLOCK, BLOCK)));
             }
-            (Stage::ReadingLabel(_), _) => {
-                let reason =
-                    "its partition table now describes other data; remove the other partitions";
-                self.finish(Err(reason.to_owned()), out);
-            }
+            (Stage::ReadingLabel(_), _) => self.finish(Err(Refusal::OtherPartitions), out),
             (Stage::ReadingEnd(layout), _) => {
                 self.stage = Stage::Superblocks(layout);
                 journal.grow(layout);
@@ -135,10 +139,11 @@ impl Growth {
         }
     }
 
-    fn finish(&mut self, result: Result<(), String>, out: &mut Vec<Output>) {
+    fn finish(&mut self, result: Result<(), Refusal>, out: &mut Vec<Output>) {
         self.stage = Stage::Idle;
         let Some(GrowRequest { op, size, .. }) = self.queue.pop_front() else { return };
-        let result = result.map_err(|reason| StoreError::CannotGrow { size, reason });
+        let result =
+            result.map_err(|refusal| StoreError::CannotGrow { size, reason: refusal.to_string() });
         out.push(Output::AdminDone { op, result });
     }
 

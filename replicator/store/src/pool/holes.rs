@@ -10,12 +10,13 @@ use super::checksums::Owner;
 use super::io::{FamilyExtent, HeadBlock, Io, Purpose};
 use super::journal::{RecordSeq, Waiter};
 use super::redirected::Stage;
-use super::write_out::Job;
+use super::write_out::Reason;
 use crate::api::Output;
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{PhysicalExtent, ReplicaIndex};
 use crate::format::record::Change;
 use crate::format::redirect::Fingerprint;
+use crate::format::span::Span;
 use crate::slab::Key;
 use crate::state::RedirectExtent;
 
@@ -144,7 +145,7 @@ impl Pool {
         &mut self,
         extent: FamilyExtent,
         from: PhysicalExtent,
-        span: (u64, u64),
+        span: Span,
         out: &mut Vec<Output>,
     ) {
         let whole = self.state().layout().span(from);
@@ -209,15 +210,15 @@ impl Pool {
         self.checksums.set(Owner::Merges, span, words.iter().copied());
         if let Some(from) = from {
             let from = layout.extent_offset(from) + within;
-            self.checksums.carry_damage(from, span.0, data.as_slice(), words);
+            self.checksums.carry_damage(from, span.offset, data.as_slice(), words);
         }
         self.space.pin(layout.span(to));
-        self.ios.write(Io::MergeWrite { extent, to }, span.0, data)
+        self.ios.write(Io::MergeWrite { extent, to }, span.offset, data)
     }
 
     /// Wakes [`Waiter::Merges`] when the completed fills and their checksums are durable.
     pub(crate) fn sync_merges(&mut self) {
-        self.write_out.enqueue(Job::Merges);
+        self.write_out.enqueue(Reason::Merges);
     }
 
     /// Completes a merge. All blocks of the redirect extent must be durable.

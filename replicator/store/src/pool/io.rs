@@ -20,6 +20,7 @@ use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{
     DISK_PROBES, FamilyIndex, LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex,
 };
+use crate::format::span::Span;
 use crate::slab::{Key, Slab};
 
 /// The errno substituted for a result that violates the contract of [`crate::IoResult`].
@@ -85,9 +86,9 @@ pub(super) enum Purpose {
 pub(super) struct DataRead {
     pub(super) purpose: Purpose,
     /// Pool offset and length in bytes.
-    pub(super) span: (u64, u64),
+    pub(super) span: Span,
     /// The span whose checksums are needed, and whose extents must not be reused meanwhile.
-    pub(super) pinned: (u64, u64),
+    pub(super) pinned: Span,
     pub(super) ticket: Ticket,
 }
 
@@ -236,7 +237,7 @@ impl InFlight {
     }
 
     /// The spans of the [`Io::Read`]s in flight.
-    pub(super) fn data_reads(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(super) fn data_reads(&self) -> impl Iterator<Item = Span> {
         self.entries.iter().filter_map(|(_, entry)| match &entry.io {
             Io::Read(read) => Some(read.span),
             _ => None,
@@ -272,7 +273,7 @@ impl InFlight {
         Output::Write { id, offset, data, durable }
     }
 
-    pub(super) fn read(&mut self, io: Io, (offset, len): (u64, u64)) -> Output {
+    pub(super) fn read(&mut self, io: Io, Span { offset, len }: Span) -> Output {
         Output::Read { id: self.begin(io, None), offset, len: len as u32 }
     }
 

@@ -41,7 +41,7 @@ use types::{BLOCK, BootId, Buf, EraStamp, Instant};
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
 use self::checksums::Owner;
-pub(crate) use self::completion::{Completion, DiskData, Verdict};
+pub(crate) use self::completion::{BadBlock, Completion, DiskData, Verdict};
 pub(crate) use self::growth::{GrowRequest, Growth};
 pub use self::io::is_out_of_space;
 pub(crate) use self::io::{FamilyExtent, ReadMode};
@@ -56,13 +56,14 @@ pub(crate) use self::space::{Claim, Demand, Grant};
 use self::suspects::Suspects;
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
-use self::write_out::{Job, WriteOut};
+use self::write_out::{Reason, WriteOut};
 use crate::api::{IoId, IoResult, Output, PoolFeature, PoolStats};
 use crate::format::checksum_page::known;
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, Version};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
+use crate::format::span::Span;
 use crate::format::superblock::Shutdown;
 use crate::slab::Key;
 use crate::state::PoolState;
@@ -178,7 +179,7 @@ impl Pool {
 
     /// See [`crate::Store::verifies`].
     pub(crate) fn verifies(&self, offset: u64, read: impl FnMut(u64) -> Option<Buf>) -> bool {
-        self.checksums.look_up((offset, BLOCK), None, read).iter().all(Option::is_some)
+        self.checksums.look_up(Span::block(offset), None, read).iter().all(Option::is_some)
     }
 
     pub(crate) fn unverified(&self) -> &Unverified {
@@ -337,12 +338,12 @@ impl Pool {
 
     /// Wakes `op` when the data and the checksums of its replica are durable.
     pub(crate) fn after_write_out(&mut self, op: Key) {
-        self.write_out.enqueue(Job::Barrier(op));
+        self.write_out.enqueue(Reason::Barrier(op));
     }
 
     /// Wakes `waiter` when the finished writes of all replicas and all checksums are durable.
     pub(crate) fn write_out_all(&mut self, waiter: Waiter) {
-        self.write_out.enqueue(Job::All(waiter));
+        self.write_out.enqueue(Reason::All(waiter));
     }
 
     /// Records in the superblocks that no stored checksum is outdated. No data may be written after the
@@ -435,7 +436,7 @@ impl Pool {
         &mut self,
         op: Key,
         at: u32,
-        span: (u64, u64),
+        span: Span,
         mode: ReadMode,
         out: &mut Vec<Output>,
     ) {
@@ -444,13 +445,7 @@ impl Pool {
     }
 
     #[inline]
-    fn begin_read(
-        &mut self,
-        purpose: Purpose,
-        span: (u64, u64),
-        pinned: (u64, u64),
-        out: &mut Vec<Output>,
-    ) {
+    fn begin_read(&mut self, purpose: Purpose, span: Span, pinned: Span, out: &mut Vec<Output>) {
         let Self { checksums, space, ios, .. } = self;
         let read = reads::prepare(purpose, span, pinned, checksums, space, ios, out);
         self.reads.submit(read, ios, out);
@@ -464,8 +459,8 @@ impl Pool {
         version: Option<Version>,
         offset: u64,
         len: u64,
-    ) -> Option<(u64, u64)> {
-        self.state().span_without(index, version, (offset, len), |block| {
+    ) -> Option<Span> {
+        self.state().span_without(index, version, offset, len, |block| {
             version.is_none() && self.redirected.is_arriving((index, block))
         })
     }
@@ -505,13 +500,17 @@ impl Pool {
             Io::Write { op, offset, crcs, of: (index, at) } => {
                 self.redirected.write_ended(self.blocks(index, at..at + crcs.bytes()));
                 let words = crcs.at(offset).map(|(_, crc)| known(crc));
-                self.checksums.set(Owner::Replica(index), (offset, crcs.bytes()), words);
-                self.space.unpin((offset, crcs.bytes()));
+                self.checksums.set(
+                    Owner::Replica(index),
+                    Span { offset, len: crcs.bytes() },
+                    words,
+                );
+                self.space.unpin(Span { offset, len: crcs.bytes() });
                 Some(Completion::Write { op })
             }
             Io::Repair { op, index, offset, crc } => {
                 self.checksums.repaired(index, offset, crc);
-                self.space.unpin((offset, BLOCK));
+                self.space.unpin(Span::block(offset));
                 Some(Completion::Repair { op })
             }
             Io::Read(read) => {

@@ -1,5 +1,7 @@
 //! Makes writes wait for the checksum write-out: for its memory, or while it [catches up](super::catch_up).
 
+use std::ops::Range;
+
 use super::Pool;
 use crate::format::layout::{LogicalExtent, ReplicaIndex};
 use crate::slab::Key;
@@ -10,7 +12,7 @@ impl Pool {
     pub(crate) fn poll_write_out(
         &mut self,
         index: ReplicaIndex,
-        parts: &[(u64, u64)],
+        parts: &[Range<u64>],
         op: Key,
     ) -> bool {
         if !self.write_out.poll_memory(&self.checksums, op) {
@@ -24,17 +26,20 @@ impl Pool {
     }
 
     /// An upper bound of the checksum pages that a write to `parts` adds to the replica's write-out.
-    fn newly_modified_pages(&self, index: ReplicaIndex, parts: &[(u64, u64)]) -> usize {
+    fn newly_modified_pages(&self, index: ReplicaIndex, parts: &[Range<u64>]) -> usize {
         let layout = self.state().layout();
+        let extents = parts.iter().flat_map(|part| layout.logical_range(part.start, part.end));
+        extents
+            .filter(|logical| !self.writes_to_modified_page(index, LogicalExtent(*logical)))
+            .count()
+    }
+
+    /// Whether the checksums of a write to this extent go to a page that the replica has modified already.
+    /// The page is not known yet if the write needs a new extent.
+    fn writes_to_modified_page(&self, index: ReplicaIndex, logical: LogicalExtent) -> bool {
         let versions = self.state().versions(index);
-        let is_modified = |logical| {
-            !versions.is_shared(logical)
-                && versions
-                    .physical(logical)
-                    .is_some_and(|at| self.checksums.is_modified(index, at))
-        };
-        let extents = parts.iter().flat_map(|&(from, to)| layout.logical_range(from, to));
-        extents.filter(|logical| !is_modified(LogicalExtent(*logical))).count()
+        !versions.is_shared(logical)
+            && versions.physical(logical).is_some_and(|at| self.checksums.is_modified(index, at))
     }
 
     /// Starts [`wire::Request::PrepareSnapshot`]. [`Self::next_caught_up`] returns `op` when it is done.

@@ -13,6 +13,7 @@ use super::space::Space;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{Layout, ReplicaIndex};
+use crate::format::span::Span;
 use crate::slab::Key;
 
 type Arrived = (DataRead, DiskData);
@@ -33,7 +34,7 @@ impl Reads {
     }
 
     pub(super) fn data_arrived(&mut self, read: DataRead, done: Result<(), i32>, buf: Option<Buf>) {
-        match whole(done, buf, read.span.1) {
+        match whole(done, buf, read.span.len) {
             Ok(data) => self.ready.push_back((read, DiskData { data, unreadable: Vec::new() })),
             Err(_) => self.rereads.failed(read),
         }
@@ -51,8 +52,10 @@ impl Reads {
             return;
         }
         match *io {
-            Io::Write { offset, ref crcs, .. } => self.rereads.written((offset, crcs.bytes())),
-            Io::Repair { offset, .. } => self.rereads.written((offset, BLOCK)),
+            Io::Write { offset, ref crcs, .. } => {
+                self.rereads.written(Span { offset, len: crcs.bytes() })
+            }
+            Io::Repair { offset, .. } => self.rereads.written(Span::block(offset)),
             Io::MergeWrite { to, .. } => self.rereads.written(layout.span(to)),
             Io::Zero { first, count } => {
                 let len = u64::from(count) * layout.extent_size;
@@ -124,8 +127,8 @@ impl Reads {
 /// Pins the extents of a read and requests its checksums; see [`DataRead`].
 pub(super) fn prepare(
     purpose: Purpose,
-    span: (u64, u64),
-    pinned: (u64, u64),
+    span: Span,
+    pinned: Span,
     checksums: &mut ChecksumTable,
     space: &mut Space,
     ios: &mut InFlight,
@@ -157,7 +160,12 @@ fn inspect(
     for (index, bytes) in (0..).zip(done.data.as_slice().chunks(BLOCK as usize)) {
         let within = index * BLOCK;
         let data = done.errno_at(within).is_none().then_some(bytes);
-        blocks.extend(checksums.inspect(read.ticket, (read.span.0 + within, BLOCK), data, key));
+        blocks.extend(checksums.inspect(
+            read.ticket,
+            (read.span.offset + within, BLOCK),
+            data,
+            key,
+        ));
     }
     blocks
 }
@@ -174,7 +182,7 @@ fn judge(
         return Some(Verdict::Unreadable(*first));
     }
     let crcs = BlockCrcs::of(data.as_slice());
-    let found = checksums.verify(read.ticket, read.span.0, data.as_slice(), &crcs);
+    let found = checksums.verify(read.ticket, read.span.offset, data.as_slice(), &crcs);
     if found.inconclusive && matches!(mode, ReadMode::Serve { retries: 1.. }) {
         return None;
     }

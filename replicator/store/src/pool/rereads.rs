@@ -16,6 +16,7 @@ use super::bad_sectors::BadSectors;
 use super::completion::{BadBlock, DiskData};
 use super::io::{DataRead, InFlight, Io, Purpose};
 use crate::api::Output;
+use crate::format::span::Span;
 
 /// A read that is carried out in parts.
 #[derive(Debug)]
@@ -31,14 +32,14 @@ struct Reread {
 
 impl Reread {
     /// The span that is left.
-    fn rest(&self) -> (u64, u64) {
-        (self.read.span.0 + self.done, self.read.span.1 - self.done)
+    fn rest(&self) -> Span {
+        (self.read.span.offset + self.done, self.read.span.len - self.done)
     }
 
     fn is_complete(&self) -> bool {
         // One bad block fails a request, whatever the others are.
         let is_request = matches!(self.read.purpose, Purpose::Request { .. });
-        self.done == self.read.span.1 || (is_request && !self.unreadable.is_empty())
+        self.done == self.read.span.len || (is_request && !self.unreadable.is_empty())
     }
 
     fn add_data(&mut self, data: &Buf) {
@@ -56,7 +57,7 @@ impl Reread {
 /// The next part of the first reread.
 #[derive(Clone, Copy, Debug)]
 struct Part {
-    span: (u64, u64),
+    span: Span,
     is_isolated: bool,
     /// `None` while it waits for the reads that touch it.
     submitted: Option<Instant>,
@@ -73,7 +74,7 @@ pub(super) struct Rereads {
 }
 
 /// Whether two spans overlap or are adjacent.
-fn touch(first: (u64, u64), second: (u64, u64)) -> bool {
+fn touch(first: Span, second: Span) -> bool {
     first.0 <= second.0 + second.1 && second.0 <= first.0 + first.1
 }
 
@@ -109,21 +110,21 @@ impl Rereads {
 
     #[cold]
     fn enqueue(&mut self, read: DataRead, has_failed: bool) {
-        let data = BufMut::zeroed(read.span.1 as usize);
+        let data = BufMut::zeroed(read.span.len as usize);
         self.queue.push_back(Reread { read, data, unreadable: Vec::new(), done: 0, has_failed });
     }
 
     /// A write to this span has ended.
-    pub(super) fn written(&mut self, span: (u64, u64)) {
+    pub(super) fn written(&mut self, span: Span) {
         self.bad_sectors.written(span);
         if let Some(part) = &mut self.part {
-            part.is_overwritten |= (span.0..span.0 + span.1).contains(&part.span.0);
+            part.is_overwritten |= (span.range()).contains(&part.span.offset);
         }
     }
 
     /// The length in bytes of the part that is being read.
     pub(super) fn part_len(&self) -> u64 {
-        self.part.map_or(0, |part| part.span.1)
+        self.part.map_or(0, |part| part.span.len)
     }
 
     /// The read of a part has ended, with its data or errno.
@@ -132,13 +133,18 @@ impl Rereads {
         let Some(reread) = self.queue.front_mut() else { return };
         match result {
             Ok(data) => {
-                self.bad_sectors.remove(part.span.0);
+                self.bad_sectors.remove(part.span.offset);
                 reread.add_data(&data);
             }
             Err(_) if !part.is_isolated => reread.has_failed = true,
             Err(errno) => {
                 if !part.is_overwritten {
-                    self.bad_sectors.failed(part.span.0, errno, part.submitted.unwrap_or(now), now);
+                    self.bad_sectors.failed(
+                        part.span.offset,
+                        errno,
+                        part.submitted.unwrap_or(now),
+                        now,
+                    );
                 }
                 reread.add_bad_block(errno);
             }

@@ -26,6 +26,7 @@ use crate::format::catalog::Catalog;
 use crate::format::checksum_page::{Copies, compare_copies};
 use crate::format::label;
 use crate::format::layout::PhysicalExtent;
+use crate::format::span::Span;
 
 /// The most bytes in one read.
 const CHUNK: u64 = 256 << 10;
@@ -157,14 +158,14 @@ impl Scrub {
     }
 
     /// Advances to the next span to read. Returns `None` if the scrub has to wait, or has ended.
-    fn next_read(&mut self, pool: &Parts<'_>, out: &mut Vec<Output>) -> Option<(u64, u64)> {
+    fn next_read(&mut self, pool: &Parts<'_>, out: &mut Vec<Output>) -> Option<Span> {
         let layout = *pool.journal.state().layout();
         loop {
             self.stage = match &mut self.stage {
                 Stage::Idle => return None,
                 Stage::BeforeLabel => Stage::Label(pool.growth.label(pool.journal.pool())?.into()),
                 Stage::Label(blocks) => match blocks.front() {
-                    Some((offset, _)) => return Some((*offset, BLOCK)),
+                    Some((offset, _)) => return Some(Span::block(*offset)),
                     None => Stage::BeforeJournal,
                 },
                 // Each wait ends with the completion of an I/O, which is followed by a step.
@@ -209,7 +210,7 @@ impl Scrub {
         from: u32,
         singly_until: u32,
         out: &mut Vec<Output>,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<Span> {
         let layout = pool.journal.state().layout();
         let pages = layout.extents.div_ceil(layout.page_extents);
         let searched = pages.min(from + PAGES_PER_STEP);

@@ -10,14 +10,19 @@ use crate::pool::CatalogWriter;
 
 /// What the two catalog areas hold.
 pub(super) struct Copies {
-    /// The newest intact catalog, and the copy that holds it.
-    pub(super) newest: Option<(u64, Catalog)>,
+    pub(super) newest: Option<IntactCopy>,
     /// Both areas hold only zeros beyond this many bytes.
     used: usize,
     /// Whether both hold the newest catalog and nothing else.
     pub(super) clean: bool,
     /// Whether a block is unreadable, or only one area holds a catalog.
     pub(super) damaged: bool,
+}
+
+pub(super) struct IntactCopy {
+    /// The area that holds it, 0 or 1.
+    copy: u64,
+    pub(super) catalog: Catalog,
 }
 
 pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
@@ -34,8 +39,12 @@ pub(super) fn read(disk: &mut dyn PoolDisk, layout: &Layout) -> Copies {
     });
     let clean = copies[0] == copies[1] && used <= copies[0].as_ref().map_or(0, |(_, end)| *end);
     damaged |= copies[0].is_some() != copies[1].is_some();
-    let intact = (0..).zip(copies).filter_map(|(copy, catalog)| Some((copy, catalog?.0)));
-    Copies { newest: intact.max_by_key(|(_, catalog)| catalog.sequence), used, clean, damaged }
+    let intact = (0..).zip(copies).filter_map(|(copy, decoded)| {
+        let (catalog, _) = decoded?;
+        Some(IntactCopy { copy, catalog })
+    });
+    let newest = intact.max_by_key(|intact| intact.catalog.sequence);
+    Copies { newest, used, clean, damaged }
 }
 
 /// Completes an interrupted update of the catalog, or repairs a damaged copy. The disk must have been
@@ -46,7 +55,7 @@ pub(super) fn recover(
     copies: Copies,
 ) -> Result<CatalogWriter, OpenError> {
     let Copies { newest, used, clean, .. } = copies;
-    let Some((intact, catalog)) = newest else {
+    let Some(IntactCopy { copy: intact, catalog }) = newest else {
         return Ok(CatalogWriter::new(layout, Catalog::default(), 0, used));
     };
     let mut first = 1 - intact;

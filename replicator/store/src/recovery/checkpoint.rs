@@ -49,6 +49,7 @@ pub(super) fn load(
             }
             return Ok(Loaded { state, checkpoint, parity: reader.parity });
         }
+        // The whole disk is unavailable, so the body may be intact.
         Err(error @ OpenError::Io { .. }) => return Err(error),
         Err(error) => error,
     };
@@ -62,6 +63,7 @@ pub(super) fn load(
     Ok(Loaded { state, checkpoint, parity: reader.parity })
 }
 
+/// Returns the first valid header. All copies are read, so that a damaged one is noticed.
 fn header(
     disk: &mut dyn PoolDisk,
     source: &Source,
@@ -71,7 +73,7 @@ fn header(
     for offset in source.format.headers(&source.layout, source.area) {
         let (block, unreadable) = disk::read_metadata(disk, offset, BLOCK)?;
         let copy = match unreadable.first() {
-            Some(&(_, errno)) => Err(OpenError::MetadataUnreadable { errno, offset }),
+            Some(bad) => Err(OpenError::MetadataUnreadable { errno: bad.errno, offset }),
             None => Checkpoint::decode(block.as_slice(), &source.layout, source.generation),
         };
         if copy.is_err() {
@@ -146,14 +148,14 @@ impl<'a> BodyReader<'a> {
             _ => {}
         }
         let (mut part, unreadable) = disk::read_metadata(disk, offset, len)?;
-        for (block, _) in &unreadable {
-            part.as_mut_slice()[(block * BLOCK) as usize..][..BLOCK as usize].fill(0);
-            self.unreadable.push(rest.start + block * BLOCK);
+        for bad in &unreadable {
+            part.as_mut_slice()[bad.within as usize..][..BLOCK as usize].fill(0);
+            self.unreadable.push(rest.start + bad.within);
         }
         self.advance(part.as_slice());
         match unreadable.first() {
-            Some(&(block, errno)) => {
-                Err(OpenError::MetadataUnreadable { errno, offset: offset + block * BLOCK })
+            Some(bad) => {
+                Err(OpenError::MetadataUnreadable { errno: bad.errno, offset: offset + bad.within })
             }
             None => Ok(part),
         }

@@ -4,6 +4,7 @@ use types::{BLOCK, Buf, BufMut};
 
 use crate::error::OpenError;
 use crate::format::layout::DISK_PROBES;
+use crate::pool::BadBlock;
 
 /// Blocks read at once by recovery.
 pub(super) const SCAN: u64 = 256;
@@ -20,17 +21,17 @@ pub trait PoolDisk {
     /// Fills `buf` from `offset`.
     ///
     /// # Errors
-    /// The errno.
+    /// Any errno may mean a bad sector. The store reads other blocks to tell that from a failed disk.
     fn read_at(&mut self, offset: u64, buf: &mut BufMut) -> Result<(), i32>;
     /// Writes `data` at `offset`.
     ///
     /// # Errors
-    /// The errno.
+    /// After any error, the range may hold old data, new data or a mix.
     fn write_at(&mut self, offset: u64, data: &Buf) -> Result<(), i32>;
     /// Makes every completed write durable.
     ///
     /// # Errors
-    /// The errno.
+    /// After any error, the writes since the last sync may be lost. The store does not retry (R13).
     fn sync(&mut self) -> Result<(), i32>;
 }
 
@@ -41,12 +42,12 @@ pub(super) fn read(disk: &mut dyn PoolDisk, offset: u64, len: u64) -> Result<Buf
 }
 
 /// Reads a range, tolerating unreadable blocks. Those are filled with 0xff, so that they look
-/// neither valid nor blank, and are returned as (block index, errno).
+/// neither valid nor blank, and are listed in ascending order.
 pub(super) fn read_blocks(
     disk: &mut dyn PoolDisk,
     offset: u64,
     len: u64,
-) -> (BufMut, Vec<(u64, i32)>) {
+) -> (BufMut, Vec<BadBlock>) {
     let mut all = BufMut::zeroed(len as usize);
     if disk.read_at(offset, &mut all).is_ok() {
         return (all, Vec::new());
@@ -58,7 +59,7 @@ pub(super) fn read_blocks(
             Ok(()) => out.copy_from_slice(buf.as_slice()),
             Err(errno) => {
                 out.fill(0xff);
-                unreadable.push((block, errno));
+                unreadable.push(BadBlock { within: block * BLOCK, errno });
             }
         }
     }
@@ -82,7 +83,7 @@ pub(super) fn read_metadata(
     disk: &mut dyn PoolDisk,
     offset: u64,
     len: u64,
-) -> Result<(BufMut, Vec<(u64, i32)>), OpenError> {
+) -> Result<(BufMut, Vec<BadBlock>), OpenError> {
     let (all, unreadable) = read_blocks(disk, offset, len);
     if !unreadable.is_empty() {
         probe(disk)?;

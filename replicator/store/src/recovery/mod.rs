@@ -15,6 +15,9 @@ mod offline;
 mod replay;
 mod scavenge;
 mod survey;
+mod unconfirmed;
+
+use std::ops::Range;
 
 use types::plant::{Bug, planted};
 use types::{BLOCK, BootId, Buf, ClusterId, PoolId};
@@ -23,6 +26,7 @@ pub use self::disk::PoolDisk;
 pub use self::offline::{Chunk, Image, OfflinePool, OfflineReplica, PoolSummary};
 use self::replay::Replayed;
 use self::survey::{Survey, survey};
+use self::unconfirmed::Resolution;
 use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::label;
@@ -73,25 +77,13 @@ pub struct OpenOptions {
 /// Formats `disk` as an empty pool.
 ///
 /// # Errors
-/// The device is not blank (without `force`), too small, or failed.
+/// [`OpenError::NotBlank`] is the error that `force` is for. Only after [`OpenError::Io`] may the device have
+/// been changed: its old content may be partly erased.
 pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), OpenError> {
     let layout = Layout::new(disk.size(), options.extent_size)?;
     let old = survey(disk);
     if !options.force {
-        let found = match &old {
-            Err(OpenError::Blank) => None,
-            Ok(Survey { overwritten: Some(found), .. }) | Err(OpenError::Foreign { found }) => {
-                Some(found.clone())
-            }
-            Ok(Survey { superblock: Superblock { pool, cluster, .. }, .. }) => {
-                Some(format!("Holdfast pool {pool} of cluster {cluster}"))
-            }
-            Err(OpenError::SuperblocksCorrupt) => Some("a damaged Holdfast pool".to_owned()),
-            Err(error) => return Err(error.clone()),
-        };
-        if let Some(found) = found {
-            return Err(OpenError::NotBlank { found });
-        }
+        require_blank(&old)?;
     }
     if let Ok(old) = old
         && old.superblock.layout != layout
@@ -116,12 +108,29 @@ pub fn format(disk: &mut dyn PoolDisk, options: &FormatOptions) -> Result<(), Op
     write_label(disk, options.pool)
 }
 
+/// Fails unless the survey of a device shows that it is blank.
+fn require_blank(survey: &Result<Survey, OpenError>) -> Result<(), OpenError> {
+    let found = match survey {
+        Err(OpenError::Blank) => return Ok(()),
+        Ok(Survey { overwritten: Some(found), .. }) | Err(OpenError::Foreign { found }) => {
+            found.clone()
+        }
+        Ok(Survey { superblock: Superblock { pool, cluster, .. }, .. }) => {
+            format!("Holdfast pool {pool} of cluster {cluster}")
+        }
+        Err(OpenError::SuperblocksCorrupt) => "a damaged Holdfast pool".to_owned(),
+        Err(error) => return Err(error.clone()),
+    };
+    Err(OpenError::NotBlank { found })
+}
+
 /// Erases the metadata of the pool on `disk`, including its catalog and its label, so that the
 /// device is blank. The groups, with their data and checksums, are not overwritten. An interrupted
 /// call can be repeated.
 ///
 /// # Errors
-/// As [`identify`].
+/// Refuses the same devices as [`identify`], and leaves them unchanged. After [`OpenError::Io`] the pool may
+/// be partly erased.
 pub fn wipe(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
     let layout = survey(disk)?.writable()?.superblock.layout;
     erase(disk, &layout)
@@ -132,7 +141,6 @@ pub fn wipe(disk: &mut dyn PoolDisk) -> Result<(), OpenError> {
 /// left on it.
 fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
     let size = disk.size();
-    let block = |offset| offset..offset + BLOCK;
     let superblocks = layout.superblocks();
     let mut rest = vec![
         0..PARTITION_START,
@@ -143,11 +151,11 @@ fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
     ];
     // Old data must not be taken for a superblock later.
     let searched = Layout::superblock_candidates(size).chain([2 * PARTITION_START]);
-    rest.extend(searched.filter(|offset| !superblocks.contains(offset)).map(block));
+    rest.extend(searched.filter(|offset| !superblocks.contains(offset)).map(block_at));
     let headers = [0, 1].map(|area| AreaFormat::Redundant.headers(layout, Area(area))).concat();
-    let checkpoints: Vec<_> = headers.into_iter().map(block).collect();
+    let checkpoints: Vec<_> = headers.into_iter().map(block_at).collect();
     let zeros = Buf::zeroed(1 << 20);
-    for stage in [&checkpoints[..], &rest, &superblocks.map(block)] {
+    for stage in [&checkpoints[..], &rest, &superblocks.map(block_at)] {
         for range in stage {
             let end = range.end.min(size);
             for at in (range.start..end).step_by(zeros.len()) {
@@ -157,6 +165,11 @@ fn erase(disk: &mut dyn PoolDisk, layout: &Layout) -> Result<(), OpenError> {
         disk::sync(disk)?;
     }
     Ok(())
+}
+
+/// The bytes of the block at this pool offset.
+fn block_at(offset: u64) -> Range<u64> {
+    offset..offset + BLOCK
 }
 
 /// Writes the checkpoint that `superblock` points to, and then the superblocks.
@@ -216,22 +229,35 @@ fn write_label(disk: &mut dyn PoolDisk, pool: PoolId) -> Result<(), OpenError> {
     disk::sync(disk)
 }
 
+/// Refuses a pool that is not the one that `options` describe (R11), or that the device cannot hold.
+fn check_pool(
+    superblock: &Superblock,
+    device_size: u64,
+    options: &OpenOptions,
+) -> Result<(), OpenError> {
+    if superblock.cluster != options.cluster {
+        return Err(OpenError::OtherCluster {
+            found: superblock.cluster,
+            expected: options.cluster,
+        });
+    }
+    if let Some(expected) = options.expected_pool
+        && expected != superblock.pool
+        && !planted(Bug::TrustSwappedPool)
+    {
+        return Err(OpenError::OtherPool { found: superblock.pool, expected });
+    }
+    if device_size < superblock.layout.size {
+        return Err(OpenError::TooSmall { size: device_size, needed: superblock.layout.size });
+    }
+    Ok(())
+}
+
 /// Opens the pool on `disk`.
 pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<Pool, OpenError> {
     let Survey { mut superblock, stale, needs_label, damaged, .. } = survey(disk)?.writable()?;
-    if superblock.cluster != options.cluster {
-        let found = superblock.cluster;
-        let expected = options.cluster;
-        return Err(OpenError::OtherCluster { found, expected });
-    }
-    let other = |pool: &PoolId| *pool != superblock.pool && !planted(Bug::TrustSwappedPool);
-    if let Some(expected) = options.expected_pool.filter(other) {
-        return Err(OpenError::OtherPool { found: superblock.pool, expected });
-    }
+    check_pool(&superblock, disk.size(), options)?;
     let layout = superblock.layout;
-    if disk.size() < layout.size {
-        return Err(OpenError::TooSmall { size: disk.size(), needed: layout.size });
-    }
     let Replayed { mut state, body, log, mut damage } = replay::state(disk, &superblock)?;
     let next = log.next;
     // Nothing has been written so far. A killed predecessor may have left a superblock in the disk's
@@ -245,17 +271,19 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
     let mut areas = Areas::default();
     // The blocks found here become durable before a superblock points to the checkpoint that
     // confirms them, because that checkpoint is synced first.
-    let confirmations = replay::unconfirmed(disk, superblock.secret, &mut state)?;
+    let resolution = unconfirmed::resolve(disk, superblock.secret, &mut state)?;
     while state.needs_cleanup() {
         state.clean_up(usize::MAX, &mut Released::default());
     }
 
+    // The pool counts as crashed until its next clean shutdown. The old value decides which checksums are
+    // trusted.
     let shutdown = std::mem::replace(&mut superblock.shutdown, Shutdown::Unclean);
     // Both areas must be able to take further records, because an image cannot be written during a sweep
     // without a long pause. The old checkpoint is replaced too if no records lead from it to the state,
     // or if its area is damaged.
-    match confirmations {
-        Some(confirmations) if damage.is_empty() => {
+    match resolution {
+        Resolution::Confirmed(confirmations) if damage.is_empty() => {
             areas.recovered(superblock.area, body, [log.records, confirmations].concat())
         }
         _ => {
@@ -289,7 +317,9 @@ pub(crate) fn recover(disk: &mut dyn PoolDisk, options: &OpenOptions) -> Result<
 /// Reads the cluster id and the pool id from the superblock. Never writes.
 ///
 /// # Errors
-/// The device is not a pool, or the pool is damaged; see [`OpenError`].
+/// Only [`OpenError::Blank`] shows that the device holds nothing. [`OpenError::Foreign`] and
+/// [`OpenError::Overwritten`] mean another program's data. After [`OpenError::SuperblocksCorrupt`] or
+/// [`OpenError::Io`], the device may still be a pool (R11).
 pub fn identify(disk: &mut dyn PoolDisk) -> Result<(ClusterId, PoolId), OpenError> {
     let superblock = survey(disk)?.writable()?.superblock;
     Ok((superblock.cluster, superblock.pool))

@@ -6,7 +6,7 @@ use types::{BLOCK, Buf, BufMut, ClusterId, Epoch, PoolId, ReplicaId, SnapshotId,
 
 use super::disk::{self, PoolDisk};
 use super::survey::{Survey, survey};
-use super::{catalog, replay, scavenge};
+use super::{catalog, replay, scavenge, unconfirmed};
 use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
@@ -127,7 +127,8 @@ impl<'a> OfflinePool<'a> {
     /// Reads the metadata. `disk` is never written or synced.
     ///
     /// # Errors
-    /// The device has no usable superblock.
+    /// Only if the device has no usable superblock. Other damage does not fail the call, and is listed in
+    /// [`PoolSummary::damage`].
     pub fn open(disk: &'a mut dyn PoolDisk) -> Result<Self, OpenError> {
         let mut disk = ReadOnly { disk, written: BTreeMap::new() };
         let Survey { superblock, stale, needs_label, overwritten, .. } = survey(&mut disk)?;
@@ -148,7 +149,7 @@ impl<'a> OfflinePool<'a> {
                 scavenge::scavenge(&mut disk, &superblock)
             }
         };
-        if let Err(error) = replay::unconfirmed(&mut disk, secret, &mut state) {
+        if let Err(error) = unconfirmed::resolve(&mut disk, secret, &mut state) {
             damage.push(error);
         }
         let copies = catalog::read(&mut disk, &layout);
@@ -165,7 +166,7 @@ impl<'a> OfflinePool<'a> {
             cluster,
             pool,
             capacity: layout.capacity(),
-            catalog: copies.newest.map(|(_, catalog)| catalog.bytes).unwrap_or_default(),
+            catalog: copies.newest.map(|newest| newest.catalog.bytes).unwrap_or_default(),
             overwritten,
             damage,
             degraded,
@@ -181,26 +182,26 @@ impl<'a> OfflinePool<'a> {
 
     #[must_use]
     pub fn replicas(&self) -> Vec<OfflineReplica> {
-        let describe = |(index, replica): (ReplicaIndex, &ReplicaState)| {
-            let attrs = replica.attrs();
-            let versions = self.state.versions(index);
-            let image = |version, size| Image { size, index, version };
-            let snapshots = replica.snapshots().iter();
-            OfflineReplica {
-                volume: attrs.volume,
-                replica: attrs.replica,
-                allocated: versions.occupied() * self.state.layout().extent_size,
-                sealed: attrs.sealed,
-                clean: attrs.in_use.is_none(),
-                head: (!attrs.snapshots_only).then(|| image(None, attrs.size)),
-                snapshots: snapshots
-                    .map(|snapshot| {
-                        (snapshot.snapshot, image(Some(snapshot.version), snapshot.size))
-                    })
-                    .collect(),
-            }
-        };
-        self.state.replicas().map(describe).collect()
+        self.state.replicas().map(|(index, replica)| self.describe(index, replica)).collect()
+    }
+
+    fn describe(&self, index: ReplicaIndex, replica: &ReplicaState) -> OfflineReplica {
+        let attrs = replica.attrs();
+        let head = Image { size: attrs.size, index, version: None };
+        let mut snapshots = Vec::new();
+        for snapshot in replica.snapshots() {
+            let image = Image { size: snapshot.size, index, version: Some(snapshot.version) };
+            snapshots.push((snapshot.snapshot, image));
+        }
+        OfflineReplica {
+            volume: attrs.volume,
+            replica: attrs.replica,
+            allocated: self.state.versions(index).occupied() * self.state.layout().extent_size,
+            sealed: attrs.sealed,
+            clean: attrs.in_use.is_none(),
+            head: if attrs.snapshots_only { None } else { Some(head) },
+            snapshots,
+        }
     }
 
     /// Reads and verifies the allocated parts of `image`, in ascending order and at most 1 MiB at a
@@ -230,7 +231,7 @@ impl<'a> OfflinePool<'a> {
         let mut unverified = 0;
         for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {
             let at = start + index * BLOCK;
-            let usable = unreadable.iter().all(|(bad, _)| *bad != index)
+            let usable = unreadable.iter().all(|bad| bad.within != index * BLOCK)
                 && !contested.contains(&state.layout().physical_at(at).0);
             match checksums[index as usize] {
                 Some(checksum) if usable && checksum == types::crc32c(block) => {}

@@ -34,9 +34,9 @@ pub(super) fn scavenge(
     for (area, generation) in [(area, generation)].into_iter().chain(previous) {
         let (log, _) = disk::read_blocks(disk, layout.log(area, 0), layout.log_blocks() * BLOCK);
         for block in log.as_slice().chunks_exact(BLOCK as usize) {
-            if let Some((lsn, known, records)) = log_block::decode(block, generation) {
-                blocks.entry(lsn).or_insert_with(|| records.to_vec());
-                durable = durable.max(known);
+            if let Some(block) = log_block::decode(block, generation) {
+                blocks.entry(block.lsn).or_insert_with(|| block.records.to_vec());
+                durable = durable.max(block.durable);
             }
         }
         // The previous area may still be plain. Its redundancy then merely seems to be damaged.
@@ -54,50 +54,61 @@ pub(super) fn scavenge(
             break;
         }
         next = Lsn(lsn.0.saturating_add(1));
-        let mut records = records.as_slice();
-        while let Some((index, change)) = record::decode(&mut records) {
-            match change {
-                Change::Map { physical, .. }
-                | Change::MapRedirect { physical, .. }
-                | Change::MapSparse { physical, .. }
-                    if physical.0 >= layout.extents || state.is_used(physical) =>
-                {
-                    contested.insert(physical);
-                }
-                _ => apply(&mut state, index, &change),
-            }
-        }
+        apply_records(&mut state, &records, &mut contested);
     }
     (state, contested)
 }
 
+/// Applies the records of a log block up to the first malformed one. A record that maps an extent which is
+/// not free is skipped, and the extent is added to `contested`.
+fn apply_records(
+    state: &mut PoolState,
+    mut records: &[u8],
+    contested: &mut BTreeSet<PhysicalExtent>,
+) {
+    while let Some((index, change)) = record::decode(&mut records) {
+        match change {
+            Change::Map { physical, .. }
+            | Change::MapRedirect { physical, .. }
+            | Change::MapSparse { physical, .. }
+                if physical.0 >= state.layout().extents || state.is_used(physical) =>
+            {
+                contested.insert(physical);
+            }
+            _ => apply(state, index, &change),
+        }
+    }
+}
+
 /// Applies `change` if possible, after the missing changes that it implies.
 fn apply(state: &mut PoolState, index: ReplicaIndex, change: &Change) {
-    let present = state.replica(index).map(|replica| replica.attrs().size);
-    let reaches = |end: u64, unit: u64| match present {
-        // The record that created the replica is lost, so its index has to stand in for its ids.
-        None => {
-            let id = (u128::from(index.0) + 1).to_be_bytes();
-            let volume = VolumeId::from_bytes(id);
-            let replica = ReplicaId::from_bytes(id);
-            let incarnation = Incarnation::default();
-            Some(Change::Create { volume, replica, incarnation, size: end * unit, source: None })
-        }
-        Some(size) => (size.div_ceil(unit) < end).then_some(Change::Resize { size: end * unit }),
-    };
     let implied = match *change {
-        Change::Create { .. } => present.map(|_| Change::Delete),
+        Change::Create { .. } => state.replica(index).map(|_| Change::Delete),
         Change::Intent { first, count, .. } => {
-            reaches(u64::from(first.0) + u64::from(count), REGION)
+            change_to_reach(state, index, u64::from(first.0) + u64::from(count), REGION)
         }
         Change::Map { logical, .. } | Change::MapSparse { logical, .. } => {
-            reaches(u64::from(logical.0) + 1, state.layout().extent_size)
+            change_to_reach(state, index, u64::from(logical.0) + 1, state.layout().extent_size)
                 .or(Some(Change::Unmap { first: logical, count: 1 }))
         }
-        Change::Snapshot { size, .. } => reaches(size, 1),
+        Change::Snapshot { size, .. } => change_to_reach(state, index, size, 1),
         _ => None,
     };
     for change in implied.iter().chain([change]) {
         let _ = state.apply(index, change, &mut Released::default());
     }
+}
+
+/// The change that gives a replica at least `end` units of `unit` bytes, unless it has them.
+fn change_to_reach(state: &PoolState, index: ReplicaIndex, end: u64, unit: u64) -> Option<Change> {
+    if let Some(replica) = state.replica(index) {
+        let is_too_small = replica.attrs().size.div_ceil(unit) < end;
+        return is_too_small.then_some(Change::Resize { size: end * unit });
+    }
+    // The record that created the replica is lost, so its index has to stand in for its ids.
+    let id = (u128::from(index.0) + 1).to_be_bytes();
+    let volume = VolumeId::from_bytes(id);
+    let replica = ReplicaId::from_bytes(id);
+    let incarnation = Incarnation::default();
+    Some(Change::Create { volume, replica, incarnation, size: end * unit, source: None })
 }

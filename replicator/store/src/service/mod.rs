@@ -162,7 +162,7 @@ impl Service {
             }
             Request::MarkLost { offset, era } => {
                 let stamp = stamp(era);
-                write::check(replica, "lost block", (offset, BLOCK), stamp)?;
+                write::check(replica, "lost block", offset, BLOCK, stamp)?;
                 self.dirty.written(caller.replica, offset..offset + BLOCK);
                 self.opening_marks.forget(replica.attrs().replica);
                 let key =
@@ -190,29 +190,29 @@ impl Service {
                 sessions.reply(pool, caller, query::unverified(pool, caller.replica, first), out)
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
-                write::check(replica, "discard", (offset, len), stamp(era))?;
+                write::check(replica, "discard", offset, len, stamp(era))?;
                 self.dirty.zeroed(pool.state(), caller.replica, offset..offset + len);
                 let key = sessions.begin(caller, OpKind::Zeroes { offset, len, stamp: stamp(era) });
                 zeroes::start(pool, sessions, &mut self.merges, key, out);
             }
             Request::MarkIntent { offset, len, era } => {
-                write::check(replica, "mark", (offset, len), stamp(era))?;
+                write::check(replica, "mark", offset, len, stamp(era))?;
                 self.dirty.marked(caller.replica, offset..offset + len);
                 let key =
                     sessions.begin(caller, OpKind::MarkIntent { offset, len, stamp: stamp(era) });
                 write::mark(pool, sessions, key, out);
             }
             Request::Read { offset, len } => {
-                read::data(pool, sessions, caller, None, (offset, len), out)?
+                read::data(pool, sessions, caller, None, offset, len, out)?
             }
             Request::ReadSnapshot { snapshot, offset, len } => {
-                read::data(pool, sessions, caller, Some(snapshot), (offset, len), out)?
+                read::data(pool, sessions, caller, Some(snapshot), offset, len, out)?
             }
             Request::Hash { offset, len } => {
-                read::hashes(pool, sessions, caller, None, (offset, len), out)?
+                read::hashes(pool, sessions, caller, None, offset, len, out)?
             }
             Request::HashSnapshot { snapshot, offset, len } => {
-                read::hashes(pool, sessions, caller, Some(snapshot), (offset, len), out)?
+                read::hashes(pool, sessions, caller, Some(snapshot), offset, len, out)?
             }
             Request::Flush => self.flushes.begin(pool, sessions, caller, out),
             Request::OrderedFlush => self.flushes.begin_ordered(sessions, caller),

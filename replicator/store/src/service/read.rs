@@ -27,7 +27,8 @@ pub(super) fn data(
     sessions: &mut Sessions,
     caller: &Caller,
     snapshot: Option<SnapshotId>,
-    (offset, len): (u64, u32),
+    offset: u64,
+    len: u32,
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let index = caller.replica;
@@ -62,7 +63,8 @@ pub(super) fn hashes(
     sessions: &mut Sessions,
     caller: &Caller,
     snapshot: Option<SnapshotId>,
-    (offset, len): (u64, u64),
+    offset: u64,
+    len: u64,
     out: &mut Vec<Output>,
 ) -> Result<(), WireError> {
     let (_, size) = pool.state()[caller.replica].version(snapshot).ok_or(WireError::NoSnapshot)?;

@@ -2,6 +2,7 @@
 //! in every region (R17). All other writes are passed on to [`HotZones`].
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use types::{EraStamp, REGION};
 
@@ -36,7 +37,7 @@ impl Streams {
         &mut self,
         pool: &mut Pool,
         index: ReplicaIndex,
-        (offset, end): (u64, u64),
+        Range { start: offset, end }: Range<u64>,
         stamp: EraStamp,
         missed: bool,
     ) {

@@ -29,7 +29,8 @@ use crate::state::ReplicaState;
 pub(super) fn check(
     replica: &ReplicaState,
     what: &str,
-    (offset, len): (u64, u64),
+    offset: u64,
+    len: u64,
     stamp: EraStamp,
 ) -> Result<(), WireError> {
     if !in_bounds(offset, len, replica.attrs().size) {
@@ -54,7 +55,7 @@ pub(super) fn check_data(
     if len > MAX_IO {
         return Err(invalid("offset or length of a write"));
     }
-    check(replica, "write", (offset, len), stamp)?;
+    check(replica, "write", offset, len, stamp)?;
     let crcs = BlockCrcs::of(data.as_slice());
     if crcs.whole() != crc {
         return Err(WireError::Checksum { offset });
@@ -132,7 +133,7 @@ pub(super) fn prepare_extents(
     merges: &mut Merges,
     key: Key,
     index: ReplicaIndex,
-    parts: &[(u64, u64)],
+    parts: &[Range<u64>],
     out: &mut Vec<Output>,
 ) -> bool {
     if !pool.poll_write_out(index, parts, key)

@@ -49,6 +49,16 @@ impl RedirectExtent {
     }
 }
 
+/// A redirected block whose data may not be durable.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnconfirmedBlock {
+    /// The replica whose head maps the extent.
+    pub(crate) replica: ReplicaIndex,
+    pub(crate) block: LogicalBlock,
+    pub(crate) physical: PhysicalExtent,
+    pub(crate) fingerprint: Fingerprint,
+}
+
 /// The effects of a change that must not be used before its record is durable.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
@@ -450,17 +460,14 @@ impl Family {
         self.bases(logical).any(|base| self.user(logical, base).is_none())
     }
 
-    /// The redirected blocks whose data may not be durable, with their replicas and extents.
-    pub(crate) fn unconfirmed(
-        &self,
-    ) -> impl Iterator<Item = (ReplicaIndex, LogicalBlock, PhysicalExtent, Fingerprint)> {
-        self.unconfirmed.iter().filter_map(|(logical, (physical, within), found)| {
-            Some((
-                self.user(logical, physical)?,
-                LogicalBlock { logical, within },
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = UnconfirmedBlock> {
+        self.unconfirmed.iter().filter_map(|(logical, (physical, within), fingerprint)| {
+            Some(UnconfirmedBlock {
+                replica: self.user(logical, physical)?,
+                block: LogicalBlock { logical, within },
                 physical,
-                *found,
-            ))
+                fingerprint: *fingerprint,
+            })
         })
     }
 

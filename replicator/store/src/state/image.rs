@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use types::MAX_VOLUME;
 
-use super::family::{Family, Released};
+use super::family::{Family, Released, UnconfirmedBlock};
 use super::{Contradiction, PoolState, ReplicaState, require};
 use crate::format::checkpoint::{Encoder, Entry, Mapping, Table};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, regions};
@@ -102,8 +102,8 @@ impl StateImage {
                 }
             }
             Part::Unconfirmed => {
-                for (index, block, _, of) in family.unconfirmed() {
-                    out.unconfirmed(index, block, of);
+                for UnconfirmedBlock { replica, block, fingerprint, .. } in family.unconfirmed() {
+                    out.unconfirmed(replica, block, fingerprint);
                 }
             }
         }

@@ -23,7 +23,7 @@ use types::{BLOCK, Epoch, Era, EraStamp, MAX_VOLUME, REGION, SnapshotId};
 
 pub(crate) use self::by_extent::ByExtent;
 use self::cleanup::{Cleanup, Recount};
-pub(crate) use self::family::{Family, RedirectExtent, Released};
+pub(crate) use self::family::{Family, RedirectExtent, Released, UnconfirmedBlock};
 pub(crate) use self::image::StateImage;
 pub(crate) use self::radix::SparseArray;
 use self::versions::Versions;
@@ -264,7 +264,7 @@ impl PoolState {
         offset: u64,
         len: u64,
     ) -> Option<(u64, u64)> {
-        self.span_without(index, version, (offset, len), |_| false)
+        self.span_without(index, version, offset, len, |_| false)
     }
 
     /// Like [`Self::span`], but treats redirected blocks that are still `arriving` as holes.
@@ -272,7 +272,8 @@ impl PoolState {
         &self,
         index: ReplicaIndex,
         version: Option<Version>,
-        (offset, len): (u64, u64),
+        offset: u64,
+        len: u64,
         arriving: impl Fn(LogicalBlock) -> bool,
     ) -> Option<(u64, u64)> {
         let layout = &self.layout;

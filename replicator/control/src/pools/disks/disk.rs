@@ -60,7 +60,9 @@ impl View {
     }
 
     fn close(&mut self, state: PoolState, error: String) {
-        if self.closed.replace(state).is_none() {
+        let was_open = self.closed.replace(state).is_none();
+        if was_open {
+            // The disk may have lost its cache, like a host that has rebooted (R9).
             self.boot = BootId(runtime::new_uuid());
             self.history.closed(state == PoolState::BackingFull, boottime());
         }
@@ -68,6 +70,15 @@ impl View {
         self.claimed = false;
         self.examined = true;
     }
+}
+
+/// The catalog that was last written to a disk. It is valid only while the same pool is open under the same
+/// boot id.
+#[derive(Debug)]
+pub(crate) struct WrittenCatalog {
+    pub(crate) pool: PoolId,
+    pub(crate) boot: BootId,
+    pub(crate) catalog: metadata::Catalog,
 }
 
 /// A disk of this node, and what the tasks and calls that work on it share.
@@ -79,8 +90,8 @@ pub(crate) struct Disk {
     /// Held while the device is opened, formatted or removed.
     pub(crate) device: Mutex<()>,
     /// Held from reading the catalog to writing it, so that an older one never replaces a newer.
-    /// It has what was last written, if that is known, and the pool and boot id at that time.
-    pub(crate) catalog: Mutex<Option<((PoolId, BootId), metadata::Catalog)>>,
+    /// It has what was last written, if that is known.
+    pub(crate) catalog: Mutex<Option<WrittenCatalog>>,
     /// Held while orphans are listed, adopted or deleted.
     pub(crate) orphan_operation: Mutex<()>,
     /// The orphans that the leader has confirmed (R31).
@@ -171,6 +182,11 @@ impl Disk {
 
     pub(super) fn examined(&self) {
         self.view.send_modify(|view| view.examined = true);
+    }
+
+    pub(super) fn has_claimed(&self, pool: PoolId) -> bool {
+        let view = self.view.borrow();
+        view.claimed && view.pool == Some(pool)
     }
 
     pub(super) fn claim(&self, pool: PoolId) {

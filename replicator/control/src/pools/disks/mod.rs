@@ -9,7 +9,7 @@ mod error;
 mod open;
 mod set;
 
-pub(super) use disk::{Disk, Origin};
+pub(super) use disk::{Disk, Origin, WrittenCatalog};
 pub use error::DiskError;
 pub(crate) use open::may_be_ahead;
 pub(super) use set::{Disks, Entry};

@@ -43,15 +43,12 @@ impl Disks {
         for pool in &config.pools {
             disks.insert(pool.clone(), Origin::Configured).await?;
         }
-        // This state may be behind: see `reopen::guard` and `reopen::never_had_pool`.
+        // This state may be behind: see `reopen::close_wrong_pools` and `reopen::never_had_pool`.
         for pool in disks.missing().iter().filter(|pool| !pool.configured) {
             disks.insert_recorded(pool).await;
         }
         let mut errors = disks.open_all(disks.all()).await;
-        let is_new = meta.state().nodes.is_empty() && config.has_no_peers();
-        let fatal = !config.pools.is_empty()
-            && errors.len() == disks.all().len()
-            && (is_new || errors.iter().all(DiskError::is_wrong_device));
+        let is_misconfigured = disks.is_misconfigured(&errors);
 
         // Only now is it known which pools the configuration has left out.
         let mut further = Vec::new();
@@ -59,38 +56,50 @@ impl Disks {
             further.extend(disks.insert_recorded(&pool).await);
         }
         disks.open_all(further).await;
-        if !fatal || !errors.iter().all(DiskError::is_in_use) {
+        let is_locked_out = is_misconfigured && errors.iter().all(DiskError::is_in_use);
+        if !is_locked_out {
             disks.forget_boots();
         }
         for thread in data.threads() {
             thread.listen();
         }
-        if fatal && let Some(error) = errors.pop() {
+        if is_misconfigured && let Some(error) = errors.pop() {
             return Err(error);
         }
         Ok(disks)
     }
 
+    /// Whether the `errors` of the first attempt to open all disks show that the configuration is wrong.
+    /// Otherwise the daemon runs with closed pools (R13).
+    fn is_misconfigured(&self, errors: &[DiskError]) -> bool {
+        let is_new = self.meta.state().nodes.is_empty() && self.config.has_no_peers();
+        let all_failed = !self.config.pools.is_empty() && errors.len() == self.all().len();
+        all_failed && (is_new || errors.iter().all(DiskError::is_wrong_device))
+    }
+
     /// Returns the errors. Once a pool is open, it does not wait long for disks that hang.
     async fn open_all(self: &Arc<Self>, disks: Vec<Arc<Disk>>) -> Vec<DiskError> {
-        let open = |disk: Arc<Disk>| {
+        let mut attempts = FuturesUnordered::new();
+        for disk in disks {
             let all = Arc::clone(self);
-            runtime::spawn(async move {
+            // Spawned, so that an attempt continues when it is no longer waited for.
+            attempts.push(runtime::spawn(async move {
                 let _device = disk.device.lock().await;
                 all.attempt(&disk).await
-            })
-        };
-        let mut attempts: FuturesUnordered<_> = disks.into_iter().map(open).collect();
+            }));
+        }
         let mut errors = Vec::new();
         loop {
-            match timeout(self.config.timeouts.disk / 2, attempts.next()).await {
-                Ok(Some(Ok(Err(error)))) => {
-                    tracing::warn!(%error, "starting without this disk");
-                    errors.push(error);
+            let Ok(next) = timeout(self.config.timeouts.disk / 2, attempts.next()).await else {
+                if self.all().iter().any(|disk| disk.open_pool().is_some()) {
+                    return errors;
                 }
-                Ok(Some(_)) => {}
-                Err(_) if self.all().iter().all(|disk| disk.open_pool().is_none()) => {}
-                Ok(None) | Err(_) => return errors,
+                continue;
+            };
+            let Some(ended) = next else { return errors };
+            if let Ok(Err(error)) = ended {
+                tracing::warn!(%error, "starting without this disk");
+                errors.push(error);
             }
         }
     }
@@ -192,7 +201,7 @@ impl Disks {
         let refuse_new_epochs = is_supported && may_be_ahead(&self.meta, &catalog.position()).await;
         let _claims = self.claims.lock().await;
         if self.contains(disk) {
-            self.set_removed(id, false);
+            self.unmark_removed(id);
             disk.serve(pool, boot, refuse_new_epochs);
         }
         Ok(())
@@ -210,23 +219,11 @@ impl Disks {
             Origin::Added(own) | Origin::Unlisted(own) if own == id || id.replaces(own) => {}
             Origin::Added(_) | Origin::Unlisted(_) => return Err(self.foreign(id, path)),
         }
-        let others: Vec<_> =
-            self.all().into_iter().filter(|other| !Arc::ptr_eq(other, disk)).collect();
-        // If this disk is a clone, the original must win.
-        if let Some(usual) =
-            others.iter().find(|other| recorded.is_some_and(|pool| pool.path == other.path()))
-        {
-            disk.examined();
-            let _ =
-                timeout(self.config.timeouts.disk, usual.watch().wait_for(|view| view.examined))
-                    .await;
+        if let Some(recorded) = recorded {
+            self.wait_for_usual_disk(disk, recorded).await;
         }
         let _claims = self.claims.lock().await;
-        let has_claimed = |other: &Arc<Disk>| {
-            let view = other.view();
-            view.claimed && view.pool == Some(id)
-        };
-        if let Some(other) = self.all().into_iter().find(has_claimed) {
+        if let Some(other) = self.all().into_iter().find(|other| other.has_claimed(id)) {
             return Err(DiskError::Duplicate {
                 path: path.clone(),
                 other: other.config.path.clone(),
@@ -234,5 +231,16 @@ impl Disks {
         }
         disk.claim(id);
         Ok(())
+    }
+
+    /// Lets another disk at the `recorded` path of a pool claim it first. If `disk` is a clone, the original
+    /// must win.
+    async fn wait_for_usual_disk(&self, disk: &Arc<Disk>, recorded: &PoolInfo) {
+        let mut others = self.all().into_iter().filter(|other| !Arc::ptr_eq(other, disk));
+        let Some(usual) = others.find(|other| other.path() == recorded.path) else { return };
+        // Two disks that were swapped must not wait for each other.
+        disk.examined();
+        let mut view = usual.watch();
+        let _ = timeout(self.config.timeouts.disk, view.wait_for(|view| view.examined)).await;
     }
 }

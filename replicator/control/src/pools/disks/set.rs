@@ -7,7 +7,7 @@ use crate::pools::storage::Storage;
 use crate::raft::MetaHandle;
 use client::api::PoolState;
 use data::DataHandle;
-use metadata::{Location, PoolInfo, PoolMode};
+use metadata::{Location, PoolInfo, PoolMode, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::sync::{Mutex, watch};
@@ -19,6 +19,40 @@ pub(crate) struct Entry {
     pub(crate) disk: Option<Arc<Disk>>,
     /// As Raft should record it: with 0 bytes while it is out of service (R13).
     pub(crate) pool: Option<PoolInfo>,
+}
+
+/// A disk, and the pool that it has open or stands for.
+struct Assignment {
+    disk: Arc<Disk>,
+    pool: Option<PoolId>,
+}
+
+/// A reason why a closed disk stands for a recorded pool that is open nowhere.
+#[derive(Clone, Copy)]
+enum Evidence {
+    /// The disk had the pool open last, or is opening it.
+    LastPool,
+    /// The pool is recorded at the disk's path.
+    SamePath,
+    /// The disk and the pool both come from the configuration, and the disk holds nothing foreign. A
+    /// replacement disk may have another path.
+    BothConfigured,
+}
+
+impl Evidence {
+    const STRONGEST_FIRST: [Self; 3] = [Self::LastPool, Self::SamePath, Self::BothConfigured];
+
+    fn holds(self, disk: &Disk, pool: &PoolInfo) -> bool {
+        match self {
+            Self::LastPool => disk.view().pool == Some(pool.id),
+            Self::SamePath => disk.path() == pool.path,
+            Self::BothConfigured => {
+                disk.origin == Origin::Configured
+                    && pool.configured
+                    && disk.view().closed != Some(PoolState::Foreign)
+            }
+        }
+    }
 }
 
 /// This node's disks.
@@ -108,58 +142,72 @@ impl Disks {
         }
     }
 
-    /// Keeps `pool` out of the node's record unless it has replicas, or undoes that.
-    pub(crate) fn set_removed(&self, pool: PoolId, removed: bool) {
-        self.removed
-            .send_if_modified(|all| if removed { all.insert(pool) } else { all.remove(&pool) });
+    /// Keeps `pool` out of the node's record unless it has replicas.
+    pub(crate) fn mark_removed(&self, pool: PoolId) {
+        self.removed.send_if_modified(|all| all.insert(pool));
+    }
+
+    /// Undoes [`Self::mark_removed`].
+    pub(crate) fn unmark_removed(&self, pool: PoolId) {
+        self.removed.send_if_modified(|all| all.remove(&pool));
     }
 
     /// All disks, and then the pools on record for which there is none.
     pub(crate) fn entries(&self) -> Vec<Entry> {
         let state = self.meta.state();
-        let node = self.config.node;
         let disks = self.all();
-        let needed = |pool| state.replicas_in(Location { node, pool }).next().is_some();
-        let wanted = |pool: &PoolId| !self.removed.borrow().contains(pool) || needed(*pool);
-        let mut pools: Vec<_> = disks.iter().map(|disk| disk.open_pool()).collect();
-        let recorded = state.nodes.get(&node).into_iter().flat_map(|node| &node.pools);
-        let mut missing: Vec<_> =
-            recorded.filter(|pool| !pools.contains(&Some(pool.id)) && wanted(&pool.id)).collect();
+        let mut assignments: Vec<_> = disks
+            .iter()
+            .map(|disk| Assignment { disk: Arc::clone(disk), pool: disk.open_pool() })
+            .collect();
+        let mut unassigned = self.unassigned_pools(&state, &assignments);
+        assign_to_closed_disks(&mut assignments, &mut unassigned);
 
-        // A closed disk stands for the pool that it had open, or else for the one recorded at its path.
-        let rules: [fn(&Disk, &PoolInfo) -> bool; 3] = [
-            |disk, pool| disk.view().pool == Some(pool.id),
-            |disk, pool| disk.path() == pool.path,
-            // A replacement disk may have another path.
-            |disk, pool| {
-                disk.origin == Origin::Configured
-                    && pool.configured
-                    && disk.view().closed != Some(PoolState::Foreign)
-            },
-        ];
-        for stands_for in rules {
-            for (disk, pool) in disks.iter().zip(&mut pools).filter(|(_, pool)| pool.is_none()) {
-                if let Some(at) = missing.iter().position(|record| stands_for(disk, record)) {
-                    *pool = Some(missing.remove(at).id);
-                }
+        let mut entries = Vec::new();
+        for Assignment { disk, pool } in assignments {
+            let pool = pool.filter(|id| self.is_wanted(&state, *id)).map(|id| disk.info(id));
+            entries.push(Entry { disk: Some(disk), pool });
+        }
+        // Any other pool without a disk is left out, and so drops out of the node's record.
+        for pool in unassigned {
+            if self.has_replicas(&state, pool.id) || awaits_disk(pool, &disks) {
+                entries.push(Entry { disk: None, pool: Some(self.without_disk(pool)) });
             }
         }
+        entries
+    }
 
-        let awaited =
-            |pool: &PoolInfo| !pool.configured && disks.iter().all(|disk| disk.path() != pool.path);
-        let without_disk =
-            missing.into_iter().filter(|pool| needed(pool.id) || awaited(pool)).map(|pool| {
-                let mode = if pool.configured { PoolMode::Draining } else { pool.mode };
-                Entry {
-                    disk: None,
-                    pool: Some(PoolInfo { bytes: 0, boot: self.absent, mode, ..pool.clone() }),
-                }
-            });
-        let with_disk = disks.iter().zip(pools).map(|(disk, pool)| Entry {
-            pool: pool.filter(wanted).map(|id| disk.info(id)),
-            disk: Some(Arc::clone(disk)),
-        });
-        with_disk.chain(without_disk).collect()
+    /// The wanted pools in this node's record that are not in `assignments`.
+    fn unassigned_pools<'s>(
+        &self,
+        state: &'s State,
+        assignments: &[Assignment],
+    ) -> Vec<&'s PoolInfo> {
+        let Some(record) = state.nodes.get(&self.config.node) else { return Vec::new() };
+        let mut unassigned = Vec::new();
+        for pool in &record.pools {
+            let is_assigned = assignments.iter().any(|assigned| assigned.pool == Some(pool.id));
+            if !is_assigned && self.is_wanted(state, pool.id) {
+                unassigned.push(pool);
+            }
+        }
+        unassigned
+    }
+
+    /// Whether `pool` may be in the node's record; see [`Self::mark_removed`].
+    fn is_wanted(&self, state: &State, pool: PoolId) -> bool {
+        !self.removed.borrow().contains(&pool) || self.has_replicas(state, pool)
+    }
+
+    fn has_replicas(&self, state: &State, pool: PoolId) -> bool {
+        state.replicas_in(Location { node: self.config.node, pool }).next().is_some()
+    }
+
+    /// How to record a pool for which there is no disk. Each path in the configuration has a disk, so a
+    /// configured pool without one was taken out of the configuration, and is drained.
+    fn without_disk(&self, pool: &PoolInfo) -> PoolInfo {
+        let mode = if pool.configured { PoolMode::Draining } else { pool.mode };
+        PoolInfo { bytes: 0, boot: self.absent, mode, ..pool.clone() }
     }
 
     /// The pools as Raft should record them.
@@ -182,9 +230,31 @@ impl Disks {
             if pool.configured { Origin::Unlisted(pool.id) } else { Origin::Added(pool.id) };
         let config =
             PoolConfig { path: pool.path.clone().into(), class: pool.class, mode: pool.mode };
-        let inserted = self.insert(config, origin).await;
-        inserted
-            .inspect_err(|error| tracing::warn!(pool = %pool.id, %error, "cannot look for a pool"))
-            .ok()
+        match self.insert(config, origin).await {
+            Ok(disk) => Some(disk),
+            Err(error) => {
+                tracing::warn!(pool = %pool.id, %error, "cannot look for a pool");
+                None
+            }
+        }
     }
+}
+
+/// Moves pools from `unassigned` to the disks that have none. All disks are tried with stronger evidence
+/// before any is tried with weaker, so that a disk cannot take the pool that another has a better claim to.
+fn assign_to_closed_disks(assignments: &mut [Assignment], unassigned: &mut Vec<&PoolInfo>) {
+    for evidence in Evidence::STRONGEST_FIRST {
+        for closed in assignments.iter_mut().filter(|assignment| assignment.pool.is_none()) {
+            if let Some(at) = unassigned.iter().position(|pool| evidence.holds(&closed.disk, pool))
+            {
+                closed.pool = Some(unassigned.remove(at).id);
+            }
+        }
+    }
+}
+
+/// Whether `pool` came from `holdfast pool add` and has no disk at its path yet. It must stay on record,
+/// from which [`Disks::insert_recorded`] takes that path.
+fn awaits_disk(pool: &PoolInfo, disks: &[Arc<Disk>]) -> bool {
+    !pool.configured && disks.iter().all(|disk| disk.path() != pool.path)
 }

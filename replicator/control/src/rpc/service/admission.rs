@@ -38,7 +38,7 @@ impl ControlService {
         Ok(())
     }
 
-    /// The caller must read the state after this, and keep the guard until its command is applied.
+    /// The caller must read the state after this, and keep the lock until its command is applied.
     pub(super) async fn begin_admission(&self) -> MutexGuard<'_, ()> {
         self.0.heartbeats.admission.lock().await
     }
@@ -63,20 +63,22 @@ impl ControlService {
         let held = self.0.heartbeats.with_targets(&state, |targets| {
             readable_replicas(&state, record).filter_map(|replica| targets.allocated(replica)).max()
         });
-        let listed = async {
-            let mut reader = SnapshotReader::new(&self.0.node, snapshot);
-            let mut bytes = 0;
-            let mut page = Some(0);
-            while let Some(first) = page {
-                let (regions, next) = reader.regions(None, first).await.ok()?;
-                bytes += regions.len() as u64 * REGION;
-                page = next;
-            }
-            Some(bytes)
-        };
-        let listed = timeout(MEASURE_TIMEOUT, listed).await.ok().flatten();
+        let listed = timeout(MEASURE_TIMEOUT, self.allocated_bytes(snapshot)).await.ok().flatten();
         let bytes = held.into_iter().chain(listed).fold(record.size, u64::min);
         Some(Data { bytes, sender: readable_replicas(&state, record).next()?.node })
+    }
+
+    /// The bytes of the allocated regions of `snapshot`; `None` if they cannot be listed.
+    async fn allocated_bytes(&self, snapshot: SnapshotId) -> Option<u64> {
+        let mut reader = SnapshotReader::new(&self.0.node, snapshot);
+        let mut bytes = 0;
+        let mut unlisted = Some(0);
+        while let Some(first) = unlisted {
+            let page = reader.regions(None, first).await.ok()?;
+            bytes += page.regions.len() as u64 * REGION;
+            unlisted = page.next;
+        }
+        Some(bytes)
     }
 }
 

@@ -10,6 +10,7 @@ use crate::rpc::node_names;
 use crate::status::data_status;
 use client::api::{self, EventKind};
 use metadata::NodeStatus;
+use std::collections::BTreeMap;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -22,6 +23,13 @@ const PANIC_SHOWN_FOR: core::time::Duration = core::time::Duration::from_secs(36
 const WATCH_BUFFER: usize = 64;
 /// The limit of `CompareReplicasResponse::lost`.
 const MAX_LOST_LISTED: usize = 1024;
+
+/// What GetNode says about the volumes that are attached to this node.
+#[derive(Default)]
+struct Attached {
+    attachments: Vec<api::Attachment>,
+    tasks: Vec<api::Task>,
+}
 
 impl ControlService {
     /// The attachment of `volume` on this node. NOT_FOUND must be reliable, because the caller may
@@ -82,25 +90,7 @@ impl ControlService {
         let registered = state.nodes.get(&node.config.node).is_some_and(|record| {
             record.status == NodeStatus::Up && record.info() == self.0.pools.node_info()
         });
-        let mut attachments = Vec::new();
-        let mut tasks = Vec::new();
-        // Concurrent queries wake the data thread only once.
-        let query = |volume| async move {
-            (
-                volume,
-                tokio::join!(
-                    attach::describe(&self.0.attacher, volume),
-                    self.0.data.engine_status(volume)
-                ),
-            )
-        };
-        let queries = self.0.attacher.volumes().into_iter().map(query);
-        for (volume, (attachment, status)) in futures::future::join_all(queries).await {
-            let latency = latencies.get(&volume).copied();
-            attachments
-                .extend(attachment.map(|attachment| api::Attachment { latency, ..attachment }));
-            tasks.extend(status.iter().flat_map(|status| convert::tasks(volume, status)));
-        }
+        let Attached { attachments, tasks } = self.describe_attachments(&latencies).await;
         let leader = raft.leader.unwrap_or_default();
         let stale_replicas = crate::pools::salvage::candidates(&self.0.pools).await;
         let unverified = statistics::unverified(&self.0.pools).await.into_iter();
@@ -158,15 +148,38 @@ impl ControlService {
         })
     }
 
+    async fn describe_attachments(&self, latencies: &BTreeMap<VolumeId, api::Latency>) -> Attached {
+        let volumes = self.0.attacher.volumes();
+        // Concurrent queries wake the data thread only once.
+        let queries = volumes.iter().map(|&volume| async move {
+            tokio::join!(
+                attach::describe(&self.0.attacher, volume),
+                self.0.data.engine_status(volume)
+            )
+        });
+        let answers = futures::future::join_all(queries).await;
+        let mut attached = Attached::default();
+        for (volume, (attachment, status)) in volumes.into_iter().zip(answers) {
+            if let Some(attachment) = attachment {
+                let latency = latencies.get(&volume).copied();
+                attached.attachments.push(api::Attachment { latency, ..attachment });
+            }
+            if let Some(status) = status {
+                attached.tasks.extend(convert::tasks(volume, &status));
+            }
+        }
+        attached
+    }
+
     pub(super) async fn statistics(&self) -> Result<api::Statistics, Status> {
         let node = &self.0.node;
         let common = statistics::of(&self.0.pools)
             .await
             .map_err(|error| data_status("reading statistics", &error))?;
-        let (certificate, ca) = node.credentials.as_ref().and_then(tls::validities).unzip();
+        let validities = node.credentials.as_ref().and_then(tls::validities);
         Ok(api::Statistics {
-            certificate,
-            ca,
+            certificate: validities.as_ref().map(|valid| valid.certificate),
+            ca: validities.as_ref().map(|valid| valid.ca),
             name: node.config.name.clone(),
             process_instance: node.process.run.to_string(),
             log_filesystem: self.0.pools.log_filesystem(),

@@ -161,7 +161,8 @@ impl Control for ControlService {
             Arc::clone(&self.0.pools),
             request.into_inner(),
         ));
-        task.await.map_err(|error| Status::internal(error.to_string()))?.map(Response::new)
+        let replaced = task.await.map_err(|error| Status::internal(error.to_string()))?;
+        Ok(Response::new(replaced?))
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Answer<Volume> {

@@ -4,7 +4,7 @@ use super::{ControlService, validate};
 use crate::access::Caller;
 use crate::convert;
 use crate::leader::{change_membership, transfer_leadership};
-use crate::status::{CommandError, denied, invalid};
+use crate::status::{CommandError, denied, invalid, refused_status};
 use client::api;
 use core::time::Duration;
 use metadata::{Change, ClusterVersion, Command, NodeStatus, ReplicaState, State};
@@ -29,25 +29,6 @@ impl ControlService {
             api::ClusterView::Members => node.meta.state(),
             _ => self.leader_state().await?,
         };
-
-        let member = |record: &metadata::Node| {
-            let pools = record.pools.iter().map(|pool| {
-                let load = metadata::placement::Load::of(&state, record.location(pool));
-                let (free_bytes, reserve_bytes) = self.0.heartbeats.space(record.location(pool));
-                api::Pool {
-                    free_bytes,
-                    reserve_bytes,
-                    provisioned_bytes: load.provisioned,
-                    replica_count: load.replicas,
-                    ..convert::pool(Some(record), pool)
-                }
-            });
-            api::Node {
-                diverged: self.0.heartbeats.has_diverged(record.node),
-                ..convert::node(&state, record, pools.collect())
-            }
-        };
-
         let raft = node.meta.raft_status();
         let lineage = crate::recovery::lineage(&self.0.recovery).await;
         let mut nodes = state.nodes.clone();
@@ -79,11 +60,30 @@ impl ControlService {
             failure_timeout_seconds: state
                 .failure_timeout
                 .map_or(node.config.timeouts.node.as_secs() as u32, |timeout| timeout.0),
-            nodes: nodes.values().map(member).collect(),
+            nodes: nodes.values().map(|record| self.member(&state, record)).collect(),
             volume_count: state.volume_count() as u64,
             removed_nodes: state.removed_nodes.iter().map(|node| node.0).collect(),
             ..listing
         })
+    }
+
+    /// Converts a node, adding the load of its pools and what only the leader knows.
+    fn member(&self, state: &State, record: &metadata::Node) -> api::Node {
+        let diverged = self.0.heartbeats.has_diverged(record.node);
+        let mut pools = Vec::new();
+        for pool in &record.pools {
+            let at = record.location(pool);
+            let load = metadata::placement::Load::of(state, at);
+            let space = self.0.heartbeats.space(at).unwrap_or_default();
+            pools.push(api::Pool {
+                free_bytes: space.free,
+                reserve_bytes: space.reserve,
+                provisioned_bytes: load.provisioned,
+                replica_count: load.replicas,
+                ..convert::pool(Some(record), pool)
+            });
+        }
+        api::Node { diverged, ..convert::node(state, record, pools) }
     }
 
     /// Stands for an initial voter that has never run. It has no record, but counts for the quorum and
@@ -150,69 +150,57 @@ impl ControlService {
         let mut applied = self.0.node.meta.watch();
         let idle = applied.wait_for(|_| !is_cleaning_up(&self.0.node.meta.state(), id));
         drop(timeout(CLEANUP_TIMEOUT, idle).await);
+
+        // The preparations are tried on a copy, so that all checks pass before anything changes.
         let mut state = (*self.0.node.meta.state()).clone();
-        let abandon = Command::AbandonReplicas { node: id };
-        let mut preparations = policy::fence::for_removal(&state, id);
-        if !state.nodes.contains_key(&id) {
-            // Only a recorded id can be retired.
-            let metadata::Node { name, control_address, .. } = self.unregistered(id);
-            preparations.push(Command::AddNode { node: id, name, control_address });
-        } else if request.abandon_replicas {
-            preparations.push(abandon.clone());
-        }
+        let preparations = self.preparations_for_removal(&state, id, request.abandon_replicas);
         for command in &preparations {
-            // Try it on a copy, so that all checks pass before anything changes.
             state.apply(0, 0, 0, command).outcome.map_err(CommandError::Refused)?;
         }
-        let replicas = state.replicas_blocking_removal(id);
-        let mut attached = state.attached_to(id).count();
-        // The sessions of a node that is down are fenced by its removal.
-        if !state.is_down(id) {
-            attached += state.shared_with(id).filter(|volume| volume.user() != Some(id)).count();
-        }
-        let member = state.membership.contains(id);
-        if replicas > 0 || attached > 0 {
-            if !member && !request.dry_run {
+        let in_raft_group = state.membership.contains(id);
+        if let Err(in_use) = check_unused(&state, id) {
+            if !in_raft_group && !request.dry_run {
                 // An earlier removal was interrupted after its first half. The node must rejoin to
                 // learn what it was assigned since.
                 change_membership(&self.0.node, Change::AddLearner(id)).await?;
             }
-            let next = match replicas {
-                0 => "move its pods (`kubectl drain`), or detach the volumes".into(),
-                _ if state.is_down(id) => {
-                    // If --force would be refused too, its reason is the one to give.
-                    state.apply(0, 0, 0, &abandon).outcome.map_err(CommandError::Refused)?;
-                    format!(
-                        "run `holdfast node remove {id} --force`; they are rebuilt as soon as other nodes can take them"
-                    )
-                }
-                _ => format!("run `holdfast node drain {id}` first"),
-            };
-            return Err(Status::failed_precondition(ErrorCode::NodeInUse.tag(format!(
-                "node {id} still has {replicas} replicas and {attached} attached volumes: {next}"
-            ))));
+            return Err(in_use.refusal(state, id));
         }
-        let up = |node: &&NodeId| {
-            **node != id
-                && state.nodes.get(*node).is_some_and(|record| record.status == NodeStatus::Up)
-        };
-        let only_voter = state.membership.voters.iter().eq([&id]);
-        let successor = if only_voter { state.membership.learners.iter().find(up) } else { None };
-        if only_voter && successor.is_none() {
-            return Err(Status::failed_precondition(format!(
-                "node {id} is the only node that is up; add or start another first"
-            )));
-        }
+        let successor = successor_as_voter(&state, id)?;
         if request.dry_run {
             return Ok(());
         }
+
         for command in preparations {
             self.0.node.proposer.propose(command, COMMAND_TIMEOUT).await?;
         }
         if let Some(successor) = successor {
-            change_membership(&self.0.node, Change::PromoteVoter(*successor)).await?;
+            change_membership(&self.0.node, Change::PromoteVoter(successor)).await?;
         }
-        if member {
+        self.remove_unused(id, in_raft_group).await
+    }
+
+    /// The commands that must be applied before node `id` can be removed.
+    fn preparations_for_removal(
+        &self,
+        state: &State,
+        id: NodeId,
+        abandon_replicas: bool,
+    ) -> Vec<Command> {
+        let mut preparations = policy::fence::for_removal(state, id);
+        if !state.nodes.contains_key(&id) {
+            // Only a recorded id can be retired.
+            let metadata::Node { name, control_address, .. } = self.unregistered(id);
+            preparations.push(Command::AddNode { node: id, name, control_address });
+        } else if abandon_replicas {
+            preparations.push(Command::AbandonReplicas { node: id });
+        }
+        preparations
+    }
+
+    /// Removes node `id` from the Raft group, if it is still a member, and then from the state.
+    async fn remove_unused(&self, id: NodeId, in_raft_group: bool) -> Result<(), Status> {
+        if in_raft_group {
             if id == self.0.node.config.node {
                 // A leader cannot remove itself. Hand over, and redirect the caller to the new
                 // leader.
@@ -223,7 +211,7 @@ impl ControlService {
         }
         let removed =
             self.0.node.proposer.propose(Command::RemoveNode { node: id }, COMMAND_TIMEOUT).await;
-        if member && matches!(removed, Err(CommandError::Refused(_))) {
+        if in_raft_group && matches!(removed, Err(CommandError::Refused(_))) {
             // The node was assigned a replica or volume meanwhile, and must rejoin to learn of it.
             change_membership(&self.0.node, Change::AddLearner(id)).await?;
         }
@@ -318,6 +306,67 @@ fn check_administrator(caller: &Caller, what: &str) -> Result<(), Status> {
         None => Ok(()),
         Some(_) => Err(denied(format!("{caller} may not {what}"))),
     }
+}
+
+/// What keeps a node from being removed.
+struct InUse {
+    replicas: usize,
+    /// The volumes that are attached to the node, or shared with it.
+    attached: usize,
+}
+
+impl InUse {
+    /// The error for the removal of node `id`, with the operator's next step.
+    fn refusal(self, mut state: State, id: NodeId) -> Status {
+        let Self { replicas, attached } = self;
+        let next = if replicas == 0 {
+            "move its pods (`kubectl drain`), or detach the volumes".to_owned()
+        } else if state.is_down(id) {
+            // If --force would be refused too, its reason is the one to give.
+            let abandon = Command::AbandonReplicas { node: id };
+            if let Err(refused) = state.apply(0, 0, 0, &abandon).outcome {
+                return refused_status(&refused);
+            }
+            format!(
+                "run `holdfast node remove {id} --force`; they are rebuilt as soon as other nodes can take them"
+            )
+        } else {
+            format!("run `holdfast node drain {id}` first")
+        };
+        Status::failed_precondition(ErrorCode::NodeInUse.tag(format!(
+            "node {id} still has {replicas} replicas and {attached} attached volumes: {next}"
+        )))
+    }
+}
+
+fn check_unused(state: &State, id: NodeId) -> Result<(), InUse> {
+    let replicas = state.replicas_blocking_removal(id);
+    let mut attached = state.attached_to(id).count();
+    // The sessions of a node that is down are fenced by its removal.
+    if !state.is_down(id) {
+        attached += state.shared_with(id).filter(|volume| volume.user() != Some(id)).count();
+    }
+    if replicas > 0 || attached > 0 {
+        return Err(InUse { replicas, attached });
+    }
+    Ok(())
+}
+
+/// The learner that must become a voter before node `id` leaves; `None` unless `id` is the only voter.
+fn successor_as_voter(state: &State, id: NodeId) -> Result<Option<NodeId>, Status> {
+    let is_only_voter = state.membership.voters.iter().eq([&id]);
+    if !is_only_voter {
+        return Ok(None);
+    }
+    for learner in &state.membership.learners {
+        let is_up = state.nodes.get(learner).is_some_and(|record| record.status == NodeStatus::Up);
+        if *learner != id && is_up {
+            return Ok(Some(*learner));
+        }
+    }
+    Err(Status::failed_precondition(format!(
+        "node {id} is the only node that is up; add or start another first"
+    )))
 }
 
 /// Whether all that still uses `node` will end by itself, as it does right after a drain.

@@ -6,34 +6,76 @@ use super::{ControlService, validate};
 use crate::snapshots::additional_replica;
 use crate::status::{invalid, refused_status};
 use client::api;
+use core::ops::RangeInclusive;
 use metadata::placement::{Request, has_class};
 use metadata::{
-    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, Refused, Replica,
-    ReplicaState, State, Volume,
+    BANDWIDTH_LIMITS, Command, Constraints, IOPS_LIMITS, Lifecycle, Location, PoolClass, Refused,
+    Replica, ReplicaState, Segment, State, Volume,
 };
 use policy::targets::{Data, another_replica};
+use std::collections::BTreeSet;
 use tonic::Status;
 use types::{ErrorCode, NodeId, VolumeId};
 
+/// A checked ModifyVolume. A field that is `None` stays as it is; `Some(None)` clears the setting.
+struct Modification {
+    volume: VolumeId,
+    repl: Option<u32>,
+    class: Option<Option<PoolClass>>,
+    allowed: Option<BTreeSet<Segment>>,
+    iops: Option<Option<u64>>,
+    bandwidth: Option<Option<u64>>,
+    io_timeout: Option<Option<u64>>,
+    write_through: Option<bool>,
+}
+
+impl Modification {
+    fn validate(request: api::ModifyVolumeRequest) -> Result<Self, Status> {
+        Ok(Self {
+            volume: validate::volume_id(&request.volume_id)?,
+            repl: request.repl.map(validate::repl).transpose()?,
+            class: request.priority_io.as_deref().map(validate::pool_class).transpose()?,
+            allowed: request.allowed.map(|given| validate::segments(given.segments)).transpose()?,
+            iops: new_limit("iops_limit", request.iops_limit, IOPS_LIMITS)?,
+            bandwidth: new_limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?,
+            io_timeout: new_limit(
+                "io_timeout_seconds",
+                request.io_timeout_seconds,
+                types::IO_TIMEOUT_SECONDS,
+            )?,
+            write_through: request.write_through,
+        })
+    }
+
+    const fn changes_placement(&self) -> bool {
+        self.repl.is_some() || self.class.is_some()
+    }
+
+    const fn changes_limits(&self) -> bool {
+        self.iops.is_some()
+            || self.bandwidth.is_some()
+            || self.io_timeout.is_some()
+            || self.write_through.is_some()
+    }
+}
+
+fn new_limit(
+    field: &str,
+    limit: Option<u64>,
+    accepted: RangeInclusive<u64>,
+) -> Result<Option<Option<u64>>, Status> {
+    limit.map(|limit| validate::limit(field, limit, accepted)).transpose()
+}
+
 impl ControlService {
+    /// Makes up to three changes, each with its own command. If one fails, the earlier ones remain.
     pub(super) async fn modify(
         &self,
         request: api::ModifyVolumeRequest,
     ) -> Result<api::Volume, Status> {
-        let volume = validate::volume_id(&request.volume_id)?;
-        let repl = request.repl.map(validate::repl).transpose()?;
-        let class = request.priority_io.as_deref().map(validate::pool_class).transpose()?;
-        let allowed =
-            request.allowed.map(|topology| validate::segments(topology.segments)).transpose()?;
-        let limit = |field, limit: Option<u64>, accepted| {
-            limit.map(|limit| validate::limit(field, limit, accepted)).transpose()
-        };
-        let iops = limit("iops_limit", request.iops_limit, IOPS_LIMITS)?;
-        let bandwidth = limit("bandwidth_limit", request.bandwidth_limit, BANDWIDTH_LIMITS)?;
-        let io_timeout =
-            limit("io_timeout_seconds", request.io_timeout_seconds, types::IO_TIMEOUT_SECONDS)?;
-        let changes_placement = repl.is_some() || class.is_some();
-        if changes_placement {
+        let change = Modification::validate(request)?;
+        let volume = change.volume;
+        if change.changes_placement() {
             self.await_reports().await?;
         }
         let _admission = self.begin_admission().await;
@@ -42,60 +84,25 @@ impl ControlService {
         if record.is_deleted() {
             return Err(refused_status(&Refused::NoVolume { volume }));
         }
-        let count = repl.unwrap_or(record.repl);
-        let desired_class = class.unwrap_or(record.class);
-        let mut constraints = record.constraints.clone();
-        if let Some(allowed) = allowed.clone() {
-            constraints = Constraints { allowed, ..constraints };
-            check_topology(&state, &constraints, count)?;
-        }
-        // Find the replicas that can stay. The others must have a placement before anything is
-        // changed.
-        let kept = |r: &&Replica| usable(r) && !r.leaving;
-        let kept: Vec<NodeId> = record.replicas.values().filter(kept).map(|r| r.node).collect();
-        let missing = (count as usize).saturating_sub(kept.len());
-        let mut nodes = Vec::new();
-        if missing > 0 && count != record.repl {
-            let request = Request {
-                repl: u32::try_from(missing).unwrap_or(u32::MAX),
-                class: desired_class,
-                constraints,
-                ..another_replica(record, kept.clone())
-            };
-            let data = self.data_of(&state, record)?;
-            nodes = self.place(&state, request, Some(data)).map_err(|error| {
-                let kept = kept.len();
-                let error = error.message();
-                Status::resource_exhausted(format!("{kept} of {count} replicas can stay; {error}"))
-            })?;
-        }
+        let placed = self.place_missing(&state, record, &change)?;
+
+        // Each command names the revision that it expects, so the next needs the one that it has left.
         let mut modified = record.modified;
-        if let Some(allowed) = allowed {
+        if let Some(allowed) = change.allowed.clone() {
             let restrict = Command::RestrictVolume { volume, modified, allowed };
             self.0.node.proposer.propose(restrict, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.node.meta.state(), volume)?.modified;
         }
-        if changes_placement {
+        if change.changes_placement() {
+            let Modification { repl, class, .. } = change;
             let modify = Command::ModifyVolume { volume, modified, repl, class };
             self.0.node.proposer.propose(modify, COMMAND_TIMEOUT).await?;
             modified = find(&self.0.node.meta.state(), volume)?.modified;
         }
-        // Adding the replicas here reserves their space. The control loop adds any that fail, and
-        // moves replicas to more suitable nodes.
-        let additional = count.saturating_sub(record.repl) as usize;
-        for (added, at) in (record.added..).zip(nodes).take(additional) {
-            let (replica, _seed) = additional_replica(&self.0.snapshots, volume, at).await;
-            let add = Command::AddReplica { volume, added, replica };
-            if let Err(error) = self.0.node.proposer.propose(add, COMMAND_TIMEOUT).await {
-                tracing::warn!(%volume, node = %at.node, %error, "a replica will be added later");
-            }
-        }
-        let write_through = request.write_through;
-        let changes_limits = iops.is_some()
-            || bandwidth.is_some()
-            || io_timeout.is_some()
-            || write_through.is_some();
-        if changes_limits {
+        let additional = change.repl.map_or(0, |repl| repl.saturating_sub(record.repl));
+        self.add_replicas(record, placed, additional as usize).await;
+        if change.changes_limits() {
+            let Modification { iops, bandwidth, io_timeout, write_through, .. } = change;
             let limit = Command::LimitVolume {
                 volume,
                 modified,
@@ -109,6 +116,53 @@ impl ControlService {
         self.shown(volume)
     }
 
+    /// Checks the new topology, and places the replicas that are missing for a new `repl`. This comes before
+    /// anything is changed.
+    fn place_missing(
+        &self,
+        state: &State,
+        record: &Volume,
+        change: &Modification,
+    ) -> Result<Vec<Location>, Status> {
+        let count = change.repl.unwrap_or(record.repl);
+        let mut constraints = record.constraints.clone();
+        if let Some(allowed) = change.allowed.clone() {
+            constraints = Constraints { allowed, ..constraints };
+            check_topology(state, &constraints, count)?;
+        }
+        let staying = record.replicas.values().filter(|r| usable(r) && !r.leaving);
+        let kept: Vec<NodeId> = staying.map(|r| r.node).collect();
+        let missing = (count as usize).saturating_sub(kept.len());
+        if missing == 0 || count == record.repl {
+            return Ok(Vec::new());
+        }
+        let request = Request {
+            repl: u32::try_from(missing).unwrap_or(u32::MAX),
+            class: change.class.unwrap_or(record.class),
+            constraints,
+            ..another_replica(record, kept.clone())
+        };
+        let data = self.data_of(state, record)?;
+        self.place(state, request, Some(data)).map_err(|error| {
+            let kept = kept.len();
+            let error = error.message();
+            Status::resource_exhausted(format!("{kept} of {count} replicas can stay; {error}"))
+        })
+    }
+
+    /// Adds a replica in each of the first `count` pools of `placed`, which reserves their space. The control
+    /// loop adds any that fail, and moves replicas to more suitable nodes.
+    async fn add_replicas(&self, record: &Volume, placed: Vec<Location>, count: usize) {
+        let volume = record.volume;
+        for (added, at) in (record.added..).zip(placed).take(count) {
+            let (replica, _protection) = additional_replica(&self.0.snapshots, volume, at).await;
+            let add = Command::AddReplica { volume, added, replica };
+            if let Err(error) = self.0.node.proposer.propose(add, COMMAND_TIMEOUT).await {
+                tracing::warn!(%volume, node = %at.node, %error, "a replica will be added later");
+            }
+        }
+    }
+
     pub(super) async fn move_replica_of(
         &self,
         request: api::MoveReplicaRequest,
@@ -120,16 +174,9 @@ impl ControlService {
         let _admission = self.begin_admission().await;
         let state = self.leader_state().await?;
         let record = find(&state, volume)?;
-        let on = |node| {
-            record
-                .replicas
-                .values()
-                .filter(|r| r.node == node && usable(r))
-                .min_by_key(|r| r.leaving)
-        };
         // The call is idempotent: the move may already be done or in progress.
-        let met = to.is_some_and(|to| on(to).is_some_and(|new| !new.leaving));
-        let old = match on(from) {
+        let met = to.is_some_and(|to| usable_on(record, to).is_some_and(|new| !new.leaving));
+        let old = match usable_on(record, from) {
             Some(old) if old.leaving && (to.is_none() || met) => return self.shown(volume),
             None if met => return self.shown(volume),
             Some(old) => old,
@@ -142,27 +189,12 @@ impl ControlService {
         if to.is_none() {
             self.check_turn(&state, record, old)?;
         }
-        let others = record.replicas.values().filter(|r| r.node != from && usable(r));
-        let mut request = another_replica(record, others.map(|r| r.node).collect());
-        request.exclude.push(from);
-        if let Some(node) = to {
-            if !state.nodes.contains_key(&node) {
-                return Err(refused_status(&Refused::NoNode { node }));
-            }
-            if on(node).is_some() {
-                let reason = "it already has a replica of the volume".into();
-                return Err(refused_status(&Refused::BadPlacement { node, reason }));
-            }
-            request.exclude = state.nodes.keys().copied().filter(|other| *other != node).collect();
-            // A pool may take a new replica while it deletes an old one.
-            let kept = record.replicas.values().filter(|r| r.state != ReplicaState::Deleting);
-            request.exclude_pools = kept.map(|r| r.pool).collect();
-        }
+        let request = placement_of_move(&state, record, from, to)?;
         let to = self.place(&state, request, Some(self.data_of(&state, record)?))?[0];
         check_class(&state, record, old.location(), to)?;
         let added = record.added;
         let from = old.replica;
-        let (to, _seed) = additional_replica(&self.0.snapshots, volume, to).await;
+        let (to, _protection) = additional_replica(&self.0.snapshots, volume, to).await;
         let command = Command::MoveReplica { volume, added, from, to };
         self.0.node.proposer.propose(command, COMMAND_TIMEOUT).await?;
         self.shown(volume)
@@ -196,6 +228,36 @@ impl ControlService {
         let state = self.0.node.meta.state();
         find(&state, volume).map(|record| self.volume(&state, record))
     }
+}
+
+/// The usable replica of the volume on `node`. Of two, it is the one that is not leaving.
+fn usable_on(record: &Volume, node: NodeId) -> Option<&Replica> {
+    record.replicas.values().filter(|r| r.node == node && usable(r)).min_by_key(|r| r.leaving)
+}
+
+/// The request to place the replica that replaces the one on `from`: on `to`, or else on any other node.
+fn placement_of_move(
+    state: &State,
+    record: &Volume,
+    from: NodeId,
+    to: Option<NodeId>,
+) -> Result<Request, Status> {
+    let others = record.replicas.values().filter(|r| r.node != from && usable(r));
+    let mut request = another_replica(record, others.map(|r| r.node).collect());
+    request.exclude.push(from);
+    let Some(node) = to else { return Ok(request) };
+    if !state.nodes.contains_key(&node) {
+        return Err(refused_status(&Refused::NoNode { node }));
+    }
+    if usable_on(record, node).is_some() {
+        let reason = "it already has a replica of the volume".into();
+        return Err(refused_status(&Refused::BadPlacement { node, reason }));
+    }
+    request.exclude = state.nodes.keys().copied().filter(|other| *other != node).collect();
+    // A pool may take a new replica while it deletes an old one.
+    let kept = record.replicas.values().filter(|r| r.state != ReplicaState::Deleting);
+    request.exclude_pools = kept.map(|r| r.pool).collect();
+    Ok(request)
 }
 
 /// Refuses a topology with fewer pools than replicas, which suggests a misspelt name.

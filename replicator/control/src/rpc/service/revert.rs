@@ -69,7 +69,7 @@ impl ControlService {
             Err(refused) => return Err(self.explain(&state, &refused).await),
         };
         // If the command is refused, the snapshot stays hidden, and so is deleted.
-        let (undo, _own) = take(&self.0.snapshots, volume, &Visibility::Hidden).await?;
+        let (undo, _protection) = take(&self.0.snapshots, volume, &Visibility::Hidden).await?;
         let begin = Command::BeginRevert {
             volume,
             last_written,

@@ -85,16 +85,11 @@ impl Snapshots for ControlService {
             return Err(Status::out_of_range(ErrorCode::InvalidParameter.tag(message)));
         }
         let mut reader = SnapshotReader::new(&self.0.node, snapshot);
-        let (regions, next) =
-            reader.regions(base.map(|base| base.snapshot), (offset / REGION) as u32).await?;
-        let range = |run: &[u32]| ByteRange {
-            offset: u64::from(run[0]) * REGION,
-            length: run.len() as u64 * REGION,
-        };
+        let page = reader.regions(base.map(|base| base.snapshot), (offset / REGION) as u32).await?;
         Ok(Response::new(ListRangesResponse {
             size_bytes: size,
-            ranges: regions.chunk_by(|a, b| a.checked_add(1) == Some(*b)).map(range).collect(),
-            next: next.map(|region| u64::from(region) * REGION),
+            ranges: byte_ranges(&page.regions),
+            next: page.next.map(|region| u64::from(region) * REGION),
         }))
     }
 }
@@ -133,6 +128,16 @@ impl ControlService {
             Status::aborted(format!("group snapshot {name:?} was deleted meanwhile"))
         })
     }
+}
+
+/// Joins each run of consecutive `regions` into one range.
+fn byte_ranges(regions: &[u32]) -> Vec<ByteRange> {
+    let runs = regions.chunk_by(|region, next| region.checked_add(1) == Some(*next));
+    runs.map(|run| ByteRange {
+        offset: u64::from(run[0]) * REGION,
+        length: run.len() as u64 * REGION,
+    })
+    .collect()
 }
 
 fn sorted_members(ids: &[String]) -> Result<Vec<VolumeId>, Status> {

@@ -1,6 +1,6 @@
 //! Leader calls that create, get, list and delete snapshots.
 
-use super::volumes::{COMMAND_TIMEOUT, page};
+use super::volumes::{COMMAND_TIMEOUT, Page};
 use super::{ControlService, validate};
 use crate::convert;
 use crate::snapshots::{Visibility, check_slots, take};
@@ -91,15 +91,15 @@ impl ControlService {
             text => Some(validate::volume_id(text)?),
         };
         let state = self.leader_state().await?;
-        let wanted = |record: &&Snapshot| {
+        let records = state.snapshots.values().filter(|record| {
             let of_volume = volume.is_none_or(|volume| record.volume == volume);
-            record.is_visible() && of_volume && Some(record.snapshot) > after
-        };
-        let records = state.snapshots.values().filter(wanted);
-        let (records, more) = page(records, request.max_entries);
-        let next = records.last().filter(|_| more).map(|last| last.snapshot.to_string());
+            let is_later = after.is_none_or(|after| record.snapshot > after);
+            record.is_visible() && of_volume && is_later
+        });
+        let page = Page::first(records, request.max_entries);
+        let next = page.continues_after.map(|last| last.snapshot.to_string());
         let snapshots =
-            records.into_iter().map(|record| convert::snapshot(&state, record)).collect();
+            page.records.into_iter().map(|record| convert::snapshot(&state, record)).collect();
         Ok(api::ListSnapshotsResponse { snapshots, next: next.unwrap_or_default() })
     }
 }

@@ -109,25 +109,12 @@ impl Transfer for ControlService {
         let volume = validate::volume_id(&begin.volume_id)?;
         entry.about("volume", volume);
         caller.check_volume(volume)?;
-        let (size, from) = restored(&*self.state_for_restoring(volume).await?, volume, &begin)?;
+        let Restored { size, from } =
+            restored(&*self.state_for_restoring(volume).await?, volume, &begin)?;
         let (response, stream) = mpsc::channel(1);
         let service = self.clone();
         runtime::spawn(async move {
-            let result = match attach::restore(
-                &service.0.attacher,
-                volume,
-                size,
-                from,
-                begin.wrapped_key,
-                &mut image,
-            )
-            .await
-            {
-                Ok(()) => service.populated(volume).await,
-                Err(status) => {
-                    Err(admission::aborted(&service.0.node.meta.state(), volume).unwrap_or(status))
-                }
-            };
+            let result = service.restore(volume, size, from, begin.wrapped_key, &mut image).await;
             let _ = response.send(result).await;
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -166,7 +153,7 @@ impl Transfer for ControlService {
         let ExportRequest { source, passphrases, skip_unreadable, dry_run } = request.into_inner();
         entry.skip_if(dry_run);
         let state = self.leader_state().await?;
-        let (volume, snapshot, size) = exported(&state, source)?;
+        let Exported { volume, snapshot, size } = exported(&state, source)?;
         entry.about("volume", volume);
         let key = keys::unlock_for_reading(&state, volume, passphrases).await?;
         let (responses, stream) = mpsc::channel(READ_AHEAD);
@@ -178,7 +165,7 @@ impl Transfer for ControlService {
                 _ if dry_run => export.announce(size).await,
                 Some(snapshot) => export.run(snapshot).await,
                 None => match take(&snapshots, volume, &Visibility::Hidden).await {
-                    Ok((snapshot, _kept)) => export.run(snapshot).await,
+                    Ok((snapshot, _protection)) => export.run(snapshot).await,
                     Err(status) => Err(status),
                 },
             };
@@ -261,6 +248,22 @@ impl ControlService {
             && replicas.any(|replica| replica.node == node.config.node)
     }
 
+    async fn restore(
+        &self,
+        volume: VolumeId,
+        size: u64,
+        from: Restore,
+        wrapped_key: Vec<u8>,
+        image: &mut Streaming<ImportRequest>,
+    ) -> Result<Volume, Status> {
+        match attach::restore(&self.0.attacher, volume, size, from, wrapped_key, image).await {
+            Ok(()) => self.populated(volume).await,
+            Err(status) => {
+                Err(admission::aborted(&self.0.node.meta.state(), volume).unwrap_or(status))
+            }
+        }
+    }
+
     async fn import(
         &self,
         unfinished: Option<VolumeId>,
@@ -294,40 +297,42 @@ impl ControlService {
     }
 }
 
-/// The volume, the snapshot if one was requested, and the size in bytes.
-fn exported(
-    state: &State,
-    source: Option<Source>,
-) -> Result<(VolumeId, Option<SnapshotId>, u64), Status> {
-    let refused = match source.ok_or_else(|| invalid("source", "", "volume_id or snapshot_id"))? {
-        Source::VolumeId(text) => {
-            let volume = validate::volume_id(&text)?;
-            match state.volumes.get(&volume).filter(|found| !found.is_deleted()) {
-                Some(found) if found.lifecycle == Lifecycle::Live => {
-                    check_available(state, found)?;
-                    return Ok((volume, None, found.size));
-                }
-                Some(_) => {
-                    let message = format!("volume {volume} is not complete yet");
-                    return Err(Status::failed_precondition(
-                        ErrorCode::VolumeNotReady.tag(message),
-                    ));
-                }
-                None => Refused::NoVolume { volume },
-            }
-        }
-        Source::SnapshotId(text) => {
-            let snapshot = validate::snapshot_id(&text)?;
-            match state.snapshots.get(&snapshot).filter(|found| found.is_visible()) {
-                Some(found) if found.state == SnapshotState::Ready => {
-                    return Ok((found.volume, Some(snapshot), found.size));
-                }
-                Some(found) => Refused::SnapshotInProgress { snapshot, volume: found.volume },
-                None => Refused::NoSnapshot { snapshot },
-            }
-        }
-    };
-    Err(refused_status(&refused))
+/// What an export reads.
+struct Exported {
+    volume: VolumeId,
+    /// `None` for the volume's present data, of which a snapshot has yet to be taken.
+    snapshot: Option<SnapshotId>,
+    /// In bytes.
+    size: u64,
+}
+
+fn exported(state: &State, source: Option<Source>) -> Result<Exported, Status> {
+    match source {
+        None => Err(invalid("source", "", "volume_id or snapshot_id")),
+        Some(Source::VolumeId(text)) => exported_volume(state, validate::volume_id(&text)?),
+        Some(Source::SnapshotId(text)) => exported_snapshot(state, validate::snapshot_id(&text)?),
+    }
+}
+
+fn exported_volume(state: &State, volume: VolumeId) -> Result<Exported, Status> {
+    let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
+    let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
+    if record.lifecycle != Lifecycle::Live {
+        let message = format!("volume {volume} is not complete yet");
+        return Err(Status::failed_precondition(ErrorCode::VolumeNotReady.tag(message)));
+    }
+    check_available(state, record)?;
+    Ok(Exported { volume, snapshot: None, size: record.size })
+}
+
+fn exported_snapshot(state: &State, snapshot: SnapshotId) -> Result<Exported, Status> {
+    let record = state.snapshots.get(&snapshot).filter(|record| record.is_visible());
+    let record = record.ok_or_else(|| refused_status(&Refused::NoSnapshot { snapshot }))?;
+    let volume = record.volume;
+    if record.state != SnapshotState::Ready {
+        return Err(refused_status(&Refused::SnapshotInProgress { snapshot, volume }));
+    }
+    Ok(Exported { volume, snapshot: Some(snapshot), size: record.size })
 }
 
 /// Refuses a volume of which no snapshot can be taken now.
@@ -369,12 +374,15 @@ fn imported(
     Ok(NewVolume { source: Some(RequestedSource::Image(bytes.min(spec.size))), ..spec })
 }
 
-/// The size of `volume` in bytes, and where its restore continues.
-fn restored(
-    state: &State,
-    volume: VolumeId,
-    begin: &RestoreBegin,
-) -> Result<(u64, Restore), Status> {
+/// What a restore writes.
+struct Restored {
+    /// The size of the volume, in bytes.
+    size: u64,
+    /// Where the restore continues.
+    from: Restore,
+}
+
+fn restored(state: &State, volume: VolumeId, begin: &RestoreBegin) -> Result<Restored, Status> {
     let record =
         state.volumes.get(&volume).ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
     if !record.is_importing() {
@@ -386,5 +394,5 @@ fn restored(
     if begin.offset > reached {
         return Err(invalid("offset", begin.offset, &format!("at most {reached}")));
     }
-    Ok((record.size, Restore { backup, offset: begin.offset }))
+    Ok(Restored { size: record.size, from: Restore { backup, offset: begin.offset } })
 }

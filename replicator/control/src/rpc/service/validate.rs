@@ -102,14 +102,16 @@ pub(super) fn segments(given: Vec<api::Segment>) -> Result<BTreeSet<Segment>, St
         let accepted = format!("at most {MAX_SEGMENTS} nodes or zones");
         return Err(invalid("allowed", given.len(), &accepted));
     }
-    let segment = |api::Segment { node, zone }| match (
-        label("allowed.node", node)?,
-        label("allowed.zone", zone)?,
-    ) {
-        (None, None) => Err(invalid("allowed", "", "a node, a zone or both")),
-        (node, zone) => Ok(Segment { node, zone }),
-    };
     given.into_iter().map(segment).collect()
+}
+
+fn segment(given: api::Segment) -> Result<Segment, Status> {
+    let node = label("allowed.node", given.node)?;
+    let zone = label("allowed.zone", given.zone)?;
+    if node.is_none() && zone.is_none() {
+        return Err(invalid("allowed", "", "a node, a zone or both"));
+    }
+    Ok(Segment { node, zone })
 }
 
 /// An optional name, no longer than the value of a Kubernetes label.
@@ -220,8 +222,8 @@ pub(super) fn notice(notice: Notice) -> Result<Notice, Status> {
     if !notice.volume_id.is_empty() {
         volume_id(&notice.volume_id)?;
     }
-    let word = |c: char| c.is_ascii_alphanumeric();
-    if !(1..=128).contains(&notice.reason.len()) || !notice.reason.chars().all(word) {
+    let is_word = notice.reason.chars().all(|c| c.is_ascii_alphanumeric());
+    if !(1..=128).contains(&notice.reason.len()) || !is_word {
         return Err(invalid("reason", notice.reason, "1 to 128 letters and digits"));
     }
     if !(1..=1024).contains(&notice.message.len()) {

@@ -4,7 +4,7 @@ use super::validate::RequestedSource;
 use super::{ControlService, admission, validate};
 use crate::attach;
 use crate::node::new_replica;
-use crate::reports::SnapshotGuard;
+use crate::reports::SnapshotProtection;
 use crate::snapshots::{Visibility, take};
 use crate::status::{CommandError, invalid, placement_status, propose_status, refused_status};
 use client::api;
@@ -27,6 +27,20 @@ const PLACEMENT_ATTEMPTS: u32 = 8;
 /// Default and maximum page size, chosen so that a page fits in one message.
 const PAGE: usize = 1000;
 
+/// The source of a new volume, as Raft records it.
+#[derive(Default)]
+struct ResolvedSource<'s> {
+    source: Option<Source>,
+    /// Keeps the hidden snapshot of a clone until the volume references it.
+    protection: Option<SnapshotProtection<'s>>,
+}
+
+impl ResolvedSource<'_> {
+    const fn unprotected(source: Source) -> Self {
+        Self { source: Some(source), protection: None }
+    }
+}
+
 impl ControlService {
     pub(super) async fn create(
         &self,
@@ -37,31 +51,50 @@ impl ControlService {
 
     /// Returns when the volume is usable or, if its source is an image, ready to receive it.
     pub(super) async fn create_as(&self, spec: validate::NewVolume) -> Result<api::Volume, Status> {
-        let (source, own) = self.source(&spec).await?;
+        let ResolvedSource { source, protection } = self.resolve_source(&spec).await?;
         let data = self.initial_data(&spec, source).await?;
         self.leader_state().await?;
         // Volumes are often created at once, and each must see where the others went.
         let admission = self.begin_admission().await;
+        let volume = self.place_and_propose(&spec, source, data).await?;
+        // From here on the volume references the snapshot, and reserves its space.
+        drop(protection);
+        drop(admission);
+        let wanted =
+            if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
+        self.await_creation(volume, wanted).await
+    }
+
+    /// Records the new volume with a placement that Raft accepts. The caller holds the admission lock.
+    async fn place_and_propose(
+        &self,
+        spec: &validate::NewVolume,
+        source: Option<Source>,
+        data: Option<Data>,
+    ) -> Result<VolumeId, Status> {
         let mut left = PLACEMENT_ATTEMPTS;
-        let volume = loop {
+        loop {
             let state = self.0.node.meta.state();
             left -= 1;
-            let nodes = self.choose_nodes(&state, &spec, source, data)?;
-            match self.propose_volume(nodes, &spec, source, data).await {
+            let nodes = self.choose_nodes(&state, spec, source, data)?;
+            match self.propose_volume(nodes, spec, source, data).await {
                 Err(CommandError::Refused(
                     Refused::OutOfSpace { .. } | Refused::BadPlacement { .. },
                 )) if left > 0 => {
                     // Another volume took the space, or a node went down: place again.
                 }
-                Ok(volume) => break volume,
+                Ok(volume) => return Ok(volume),
                 Err(error) => return Err(error.into()),
             }
-        };
-        // From here on the volume references the snapshot, and reserves its space.
-        drop(own);
-        drop(admission);
-        let wanted =
-            if source == Some(Source::Image) { Lifecycle::Populating } else { Lifecycle::Live };
+        }
+    }
+
+    /// Waits until the replicas of a new volume exist, which must leave it in the `wanted` lifecycle.
+    async fn await_creation(
+        &self,
+        volume: VolumeId,
+        wanted: Lifecycle,
+    ) -> Result<api::Volume, Status> {
         let created = self.until(volume, |record| {
             let meta = &self.0.node.meta;
             record.is_none_or(|r| r.lifecycle != Lifecycle::Creating || failed(&meta.state(), r))
@@ -71,14 +104,8 @@ impl ControlService {
             Some(record) if record.lifecycle == wanted => Ok(self.volume(&state, record)),
             Some(record) if failed(&state, record) => {
                 // Delete the partial volume, so that the caller can retry, possibly on other nodes.
-                self.0
-                    .node
-                    .proposer
-                    .propose(
-                        Command::DeleteVolume { volume, only_if_incomplete: true },
-                        COMMAND_TIMEOUT,
-                    )
-                    .await?;
+                let delete = Command::DeleteVolume { volume, only_if_incomplete: true };
+                self.0.node.proposer.propose(delete, COMMAND_TIMEOUT).await?;
                 Err(Status::resource_exhausted(
                     ErrorCode::ReplicaCreationFailed.tag("a node went down or could not create its replica; nothing was created, see the events"),
                 ))
@@ -89,17 +116,18 @@ impl ControlService {
         }
     }
 
-    /// Resolves a new volume's source. For a clone, takes the hidden snapshot now; the guard
-    /// protects it until the volume references it.
-    async fn source(
+    /// Resolves a new volume's source. For a clone, takes the hidden snapshot now.
+    async fn resolve_source(
         &self,
         spec: &validate::NewVolume,
-    ) -> Result<(Option<Source>, Option<SnapshotGuard<'_>>), Status> {
+    ) -> Result<ResolvedSource<'_>, Status> {
         let volume = match spec.source {
-            None => return Ok((None, None)),
-            Some(RequestedSource::Image(_)) => return Ok((Some(Source::Image), None)),
+            None => return Ok(ResolvedSource::default()),
+            Some(RequestedSource::Image(_)) => {
+                return Ok(ResolvedSource::unprotected(Source::Image));
+            }
             Some(RequestedSource::Snapshot(snapshot)) => {
-                return Ok((Some(Source::Snapshot(snapshot)), None));
+                return Ok(ResolvedSource::unprotected(Source::Snapshot(snapshot)));
             }
             Some(RequestedSource::Volume(volume)) => volume,
         };
@@ -107,7 +135,7 @@ impl ControlService {
         if state.volume_by_name(&spec.name).is_some() {
             // The volume exists, so the command only compares its source volume.
             let snapshot = SnapshotId::default();
-            return Ok((Some(Source::Clone { volume, snapshot }), None));
+            return Ok(ResolvedSource::unprotected(Source::Clone { volume, snapshot }));
         }
         let record = state.volumes.get(&volume).filter(|record| !record.is_deleted());
         let record = record.ok_or_else(|| refused_status(&Refused::NoVolume { volume }))?;
@@ -116,8 +144,9 @@ impl ControlService {
             let source_size = record.size;
             return Err(refused_status(&Refused::SmallerThanSource { size, source_size }));
         }
-        let (snapshot, own) = take(&self.0.snapshots, volume, &Visibility::Hidden).await?;
-        Ok((Some(Source::Clone { volume, snapshot }), Some(own)))
+        let (snapshot, protection) = take(&self.0.snapshots, volume, &Visibility::Hidden).await?;
+        let source = Source::Clone { volume, snapshot };
+        Ok(ResolvedSource { source: Some(source), protection: Some(protection) })
     }
 
     /// What will be copied into the replicas that cannot share it; `None` if there are none.
@@ -129,10 +158,8 @@ impl ControlService {
         let Some(source) = source else { return Ok(None) };
         if let Some(snapshot) = source.snapshot() {
             let state = self.leader_state().await?;
-            let shares = |at: &Location| state.clone_source(snapshot, *at).is_some();
-            if self
-                .choose_nodes(&state, spec, Some(source), None)
-                .is_ok_and(|locations| locations.iter().all(shares))
+            if let Ok(locations) = self.choose_nodes(&state, spec, Some(source), None)
+                && locations.iter().all(|at| state.clone_source(snapshot, *at).is_some())
             {
                 return Ok(None);
             }
@@ -236,11 +263,8 @@ impl ControlService {
         volume: VolumeId,
         only_if_incomplete: bool,
     ) -> Result<(), Status> {
-        self.0
-            .node
-            .proposer
-            .propose(Command::DeleteVolume { volume, only_if_incomplete }, COMMAND_TIMEOUT)
-            .await?;
+        let delete = Command::DeleteVolume { volume, only_if_incomplete };
+        self.0.node.proposer.propose(delete, COMMAND_TIMEOUT).await?;
         let meta = &self.0.node.meta;
         let freed = self.until(volume, |record| {
             let state = meta.state();
@@ -288,9 +312,9 @@ impl ControlService {
         };
         let state = self.leader_state().await?;
         let records = state.volumes.after(after).filter(is_shown);
-        let (records, more) = page(records, request.max_entries);
-        let next = records.last().filter(|_| more).map(|last| last.volume.to_string());
-        let volumes = records.into_iter().map(|record| self.volume(&state, record)).collect();
+        let page = Page::first(records, request.max_entries);
+        let next = page.continues_after.map(|last| last.volume.to_string());
+        let volumes = page.records.into_iter().map(|record| self.volume(&state, record)).collect();
         Ok(api::ListVolumesResponse { volumes, next: next.unwrap_or_default() })
     }
 
@@ -345,21 +369,26 @@ impl ControlService {
             if condition(state.volumes.get(&volume)) {
                 return Ok(state);
             }
-            let shutdown =
-                |_| propose_status(&ProposeError::Shutdown, &state, self.0.node.config.node);
-            applied.changed().await.map_err(shutdown)?;
+            if applied.changed().await.is_err() {
+                let here = self.0.node.config.node;
+                return Err(propose_status(&ProposeError::Shutdown, &state, here));
+            }
         }
     }
 }
 
 /// Whether a creation has failed: a replica failed or its node is down.
 fn failed(state: &State, record: &Volume) -> bool {
-    let blocked = |replica: &Replica| match replica.state {
+    record.lifecycle == Lifecycle::Creating
+        && record.replicas.values().any(|replica| cannot_be_created(state, replica))
+}
+
+fn cannot_be_created(state: &State, replica: &Replica) -> bool {
+    match replica.state {
         ReplicaState::Failed => true,
         ReplicaState::Creating => state.is_unavailable(replica),
-        _ => false,
-    };
-    record.lifecycle == Lifecycle::Creating && record.replicas.values().any(blocked)
+        ReplicaState::Ready | ReplicaState::Deleting => false,
+    }
 }
 
 /// A deleted volume that only keeps its snapshots does not exist for callers.
@@ -367,15 +396,22 @@ pub(super) fn is_shown(record: &&Volume) -> bool {
     record.lifecycle != Lifecycle::SnapshotsOnly
 }
 
-/// The first page of `records`, and whether more follow.
-pub(super) fn page<'r, R>(
-    mut records: impl Iterator<Item = &'r R>,
-    max_entries: u32,
-) -> (Vec<&'r R>, bool) {
-    let limit = match usize::try_from(max_entries) {
-        Ok(entries @ 1..=PAGE) => entries,
-        _ => PAGE,
-    };
-    let found = records.by_ref().take(limit).collect();
-    (found, records.next().is_some())
+/// One page of a listing.
+pub(super) struct Page<'r, R> {
+    pub(super) records: Vec<&'r R>,
+    /// The last of `records`, if more follow.
+    pub(super) continues_after: Option<&'r R>,
+}
+
+impl<'r, R> Page<'r, R> {
+    /// The first page of `all`. A `max_entries` of 0, or above [`PAGE`], means [`PAGE`].
+    pub(super) fn first(mut all: impl Iterator<Item = &'r R>, max_entries: u32) -> Self {
+        let limit = match usize::try_from(max_entries) {
+            Ok(entries @ 1..=PAGE) => entries,
+            _ => PAGE,
+        };
+        let records: Vec<_> = all.by_ref().take(limit).collect();
+        let continues_after = if all.next().is_some() { records.last().copied() } else { None };
+        Self { records, continues_after }
+    }
 }

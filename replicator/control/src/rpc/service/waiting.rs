@@ -7,21 +7,19 @@ use types::{ErrorCode, NodeId, VolumeId};
 /// The explanation when the command has not been committed.
 const NOT_COMMITTED: &str = "not committed yet: the metadata leader cannot reach a quorum";
 
-/// Lists the nodes by name, and marks those that are down.
-fn named(state: &State, nodes: impl Iterator<Item = NodeId>) -> String {
-    let name = |id: NodeId| match state.nodes.get(&id) {
+/// Lists the nodes of `replicas` by name, and marks those that are down.
+fn nodes_of<'r>(state: &State, replicas: impl IntoIterator<Item = &'r Replica>) -> String {
+    let names: Vec<_> =
+        replicas.into_iter().map(|replica| node_label(state, replica.node)).collect();
+    names.join(", ")
+}
+
+fn node_label(state: &State, id: NodeId) -> String {
+    match state.nodes.get(&id) {
         Some(node) if node.status == NodeStatus::Down => format!("{} (down)", node.name),
         Some(node) => node.name.clone(),
         None => format!("node {id}"),
-    };
-    nodes.map(name).collect::<Vec<_>>().join(", ")
-}
-
-fn on<'r>(
-    record: &'r Volume,
-    which: impl Fn(&Replica) -> bool + 'r,
-) -> impl Iterator<Item = NodeId> + 'r {
-    record.replicas.values().filter(move |replica| which(replica)).map(|replica| replica.node)
+    }
 }
 
 /// Why the volume `name` is not ready yet.
@@ -30,8 +28,9 @@ pub(super) fn creation(state: &State, name: &str) -> String {
         return ErrorCode::NoQuorum.tag(format!("volume {name:?}: {NOT_COMMITTED}"));
     };
     let volume = record.volume;
-
-    let pending = named(state, on(record, |replica| replica.state == ReplicaState::Creating));
+    let creating =
+        record.replicas.values().filter(|replica| replica.state == ReplicaState::Creating);
+    let pending = nodes_of(state, creating);
     ErrorCode::VolumeNotReady.tag(format!(
         "volume {volume} is still being created: waiting for its replicas on {pending}"
     ))
@@ -42,10 +41,10 @@ pub(super) fn expansion(state: &State, volume: VolumeId, size: u64) -> String {
     let Some(record) = state.volumes.get(&volume).filter(|record| record.reserved() >= size) else {
         return ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}"));
     };
-    let small = |replica: &Replica| record.isr.contains(&replica.replica) && replica.size < size;
-    let down =
-        record.replicas.values().any(|replica| small(replica) && state.is_unavailable(replica));
-    let small = named(state, on(record, small));
+    let in_sync = record.replicas.values().filter(|replica| record.isr.contains(&replica.replica));
+    let too_small: Vec<_> = in_sync.filter(|replica| replica.size < size).collect();
+    let down = too_small.iter().any(|replica| state.is_unavailable(replica));
+    let small = nodes_of(state, too_small);
     let then = if down {
         "; it expands automatically when that node is back, or its replica has been rebuilt on another node"
     } else {
@@ -73,7 +72,9 @@ pub(super) fn deletion(state: &State, volume: VolumeId) -> String {
     match state.volumes.get(&volume).filter(|record| record.is_deleted()) {
         None => ErrorCode::NoQuorum.tag(format!("volume {volume}: {NOT_COMMITTED}")),
         Some(record) => {
-            let left = named(state, on(record, |replica| !state.is_unavailable(replica)));
+            let available =
+                record.replicas.values().filter(|replica| !state.is_unavailable(replica));
+            let left = nodes_of(state, available);
             ErrorCode::VolumeDeleting
                 .tag(format!("volume {volume} is still being deleted: waiting for {left}"))
         }

@@ -29,9 +29,15 @@ enum Cause {
     Unverified,
 }
 
+/// A check in progress.
+struct Running {
+    cause: Cause,
+    check: RegionCheck,
+}
+
 #[derive(Default)]
 pub struct Checks {
-    running: BTreeMap<u64, (Cause, RegionCheck)>,
+    running: BTreeMap<u64, Running>,
     last_id: u64,
     pass: Option<Pass>,
     suspects: BTreeSet<u32>,
@@ -57,7 +63,7 @@ struct Pass {
 
 impl Pass {
     /// A member that cannot take part any more.
-    fn lost_member(&self, core: &Core) -> Option<usize> {
+    fn dropped_member(&self, core: &Core) -> Option<usize> {
         self.members.iter().find(|index| {
             let member = core.member(*index);
             let is_hung = member.stalled_since.is_some_and(|since| core.waited(since) >= HUNG_DISK);
@@ -89,11 +95,13 @@ impl Checks {
     }
 
     fn count(&self, cause: Cause) -> usize {
-        self.running.values().filter(|(of, _)| *of == cause).count()
+        self.running.values().filter(|running| running.cause == cause).count()
     }
 
     fn is_checking(&self, cause: Cause, region: u32) -> bool {
-        self.running.values().any(|(of, check)| *of == cause && check.region() == region)
+        self.running
+            .values()
+            .any(|running| running.cause == cause && running.check.region() == region)
     }
 
     fn begin(&mut self, core: &mut Core, cause: Cause, region: u32, members: Mask) {
@@ -102,7 +110,8 @@ impl Checks {
             Cause::Pass | Cause::Unverified => Job::Scan(self.last_id),
             Cause::Suspect | Cause::Read(_) => Job::Repair(self.last_id),
         };
-        self.running.insert(self.last_id, (cause, RegionCheck::begin(core, job, region, members)));
+        let check = RegionCheck::begin(core, job, region, members);
+        self.running.insert(self.last_id, Running { cause, check });
     }
 
     fn begin_pass(&mut self, core: &Core, ticket: u64, bytes: &Range<u64>, members: Mask) {
@@ -118,29 +127,39 @@ impl Checks {
         // A check that has just yielded to a write would block the next one.
         let is_stalled =
             !core.which(|member| member.may_be_in_sync() && member.is_stalled()).is_empty();
+        self.advance_pass(core, members, is_stalled);
+        let Some(members) = members else { return };
+        if !is_stalled {
+            self.check_suspects(core, members);
+        }
+        self.check_unverified(core, members);
+    }
+
+    /// Fills the window of the pass, or ends the pass. `members` are the current [`participants`].
+    fn advance_pass(&mut self, core: &mut Core, members: Option<Mask>, is_stalled: bool) {
         while self.count(Cause::Pass) < WINDOW
             && let Some(pass) = &mut self.pass
         {
-            let of_pass = pass.members;
-            if members.is_none() || pass.lost_member(core).is_some() {
+            let Some(members) = members.filter(|_| pass.dropped_member(core).is_none()) else {
                 // The running checks of the pass end by themselves, or with their next answer.
                 if self.count(Cause::Pass) == 0 {
                     self.end_pass(core, false);
                 }
                 break;
-            }
+            };
             if is_stalled && !pass.postponed.is_empty() {
                 break;
             }
             match pass.postponed.pop_first().or_else(|| pass.rest.next()) {
-                Some(region) => self.begin(core, Cause::Pass, region, members.unwrap_or(of_pass)),
+                Some(region) => self.begin(core, Cause::Pass, region, members),
                 None if self.count(Cause::Pass) == 0 => self.end_pass(core, true),
                 None => break,
             }
         }
-        let Some(members) = members else { return };
+    }
 
-        while !is_stalled && self.count(Cause::Suspect) < WINDOW {
+    fn check_suspects(&mut self, core: &mut Core, members: Mask) {
+        while self.count(Cause::Suspect) < WINDOW {
             let mut waiting = self.suspects.iter().copied();
             let Some(region) = waiting.find(|region| !self.is_checking(Cause::Suspect, *region))
             else {
@@ -149,7 +168,9 @@ impl Checks {
             self.suspects.remove(&region);
             self.begin(core, Cause::Suspect, region, members);
         }
+    }
 
+    fn check_unverified(&mut self, core: &mut Core, members: Mask) {
         self.verification.list(core, members);
         while self.count(Cause::Unverified) < WINDOW
             && let Some(region) = self.verification.next_region(core)
@@ -162,14 +183,14 @@ impl Checks {
     /// Ends the pass and reports its result.
     fn end_pass(&mut self, core: &mut Core, complete: bool) {
         let Some(pass) = self.pass.take() else { return };
-        let lost_member = pass.lost_member(core).filter(|_| !complete && core.is_active());
+        let dropped_member = pass.dropped_member(core).filter(|_| !complete && core.is_active());
         let Pass { ticket, result, .. } = pass;
         let result = complete.then_some(result);
         self.scrub.compared(core, ticket, result.as_ref());
         if is_background(ticket) {
             return;
         }
-        core.emit(match lost_member {
+        core.emit(match dropped_member {
             Some(index) => Output::ComparisonFailed { ticket, node: core.member(index).spec.node },
             None => Output::Compared { ticket, result },
         });
@@ -198,6 +219,7 @@ impl Checks {
             result.repaired += repaired.values().sum::<u64>();
             result.different += different;
             result.add_lost(lost);
+            // A comparison on demand reports its findings once, in its result.
             if !is_background(*ticket) {
                 return;
             }
@@ -280,8 +302,8 @@ pub fn unreadable(cx: &mut impl Context<Checks>, bytes: &Range<u64>, seq: u64) {
 /// A member that has joined may have blocks that the others have lost.
 pub fn isr_changed(cx: &mut impl Context<Checks>) {
     let own = cx.own();
-    let running = own.running.values().filter(|(cause, _)| *cause == Cause::Suspect);
-    let regions = own.lost.keys().copied().chain(running.map(|(_, check)| check.region()));
+    let running = own.running.values().filter(|running| running.cause == Cause::Suspect);
+    let regions = own.lost.keys().copied().chain(running.map(|running| running.check.region()));
     own.suspects.extend(regions.take(MAX_SUSPECTS));
 }
 
@@ -297,14 +319,14 @@ pub fn listed(cx: &mut impl Context<Checks>, answer: Answer) {
 
 pub fn range_granted(cx: &mut impl Context<Checks>, id: u64) {
     let (own, core) = cx.split();
-    let Some((_, check)) = own.running.get_mut(&id) else { return };
+    let Some(Running { check, .. }) = own.running.get_mut(&id) else { return };
     let next = check.check(core);
     proceed(cx, id, next);
 }
 
 pub fn answered(cx: &mut impl Context<Checks>, id: u64, answer: Answer) {
     let (own, core) = cx.split();
-    let Some((_, check)) = own.running.get_mut(&id) else { return };
+    let Some(Running { check, .. }) = own.running.get_mut(&id) else { return };
     let next = check.answered(core, answer);
     proceed(cx, id, next);
 }
@@ -313,7 +335,7 @@ fn proceed(cx: &mut impl Context<Checks>, id: u64, next: Next) {
     match next {
         Next::Wait => {}
         Next::Lock => {
-            let Some((_, check)) = cx.own().running.get(&id) else { return };
+            let Some(Running { check, .. }) = cx.own().running.get(&id) else { return };
             let bytes = check.bytes();
             let owner = LockOwner::Job(check.job());
             cx.lock(bytes.start, bytes.end, owner);
@@ -331,7 +353,7 @@ fn proceed(cx: &mut impl Context<Checks>, id: u64, next: Next) {
 /// to report a bad sector.
 pub fn postpone(cx: &mut impl Context<Checks>, id: u64) {
     let own = cx.own();
-    let Some((cause, check)) = own.running.get(&id) else { return };
+    let Some(Running { cause, check }) = own.running.get(&id) else { return };
     match (cause, &mut own.pass) {
         (Cause::Pass, Some(pass)) if pass.setbacks < MAX_POSTPONED => {
             pass.setbacks += 1;
@@ -350,7 +372,7 @@ pub fn postpone(cx: &mut impl Context<Checks>, id: u64) {
 /// succeed does not spin.
 fn abort(cx: &mut impl Context<Checks>, id: u64) {
     match cx.own().running.get(&id) {
-        Some((Cause::Pass, _)) => abort_pass(cx),
+        Some(Running { cause: Cause::Pass, .. }) => abort_pass(cx),
         _ => end(cx, id, false),
     }
 }
@@ -365,7 +387,7 @@ pub fn abort_all(cx: &mut impl Context<Checks>) {
 fn abort_pass(cx: &mut impl Context<Checks>) {
     let (own, core) = cx.split();
     own.end_pass(core, false);
-    let of_pass = own.running.iter().filter(|(_, (cause, _))| *cause == Cause::Pass);
+    let of_pass = own.running.iter().filter(|(_, running)| running.cause == Cause::Pass);
     for id in of_pass.map(|(id, _)| *id).collect::<Vec<_>>() {
         end(cx, id, false);
     }
@@ -373,7 +395,7 @@ fn abort_pass(cx: &mut impl Context<Checks>) {
 
 fn end(cx: &mut impl Context<Checks>, id: u64, complete: bool) {
     let (own, core) = cx.split();
-    let Some((cause, check)) = own.running.remove(&id) else { return };
+    let Some(Running { cause, check }) = own.running.remove(&id) else { return };
     for (&member, &blocks) in &check.tally.repaired {
         own.repaired += blocks;
         core.emit(Output::Repaired { replica: core.member(member).spec.replica, blocks });
@@ -381,6 +403,7 @@ fn end(cx: &mut impl Context<Checks>, id: u64, complete: bool) {
     if complete {
         own.completed(core, cause, &check);
     }
+    // A read that spans several regions has one check for each, and waits for all of them.
     let is_last = own.count(cause) == 0;
     if check.has_requested_lock(core) {
         cx.withdraw(check.bytes().start, LockOwner::Job(check.job()));

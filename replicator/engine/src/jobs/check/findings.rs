@@ -3,8 +3,12 @@
 use crate::core::Mask;
 use wire::{Block, Digest};
 
-/// A member, and the state of its blocks in one version of a region. None is [`Block::Shared`].
-pub(super) type Report = (usize, Vec<Block>);
+/// The state of a member's blocks in one version of a region.
+pub(super) struct Report {
+    pub member: usize,
+    /// No entry is [`Block::Shared`].
+    pub blocks: Vec<Block>,
+}
 
 /// A block that `targets` must get from `source`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,49 +40,62 @@ pub(super) struct Findings {
     pub unverified: Mask,
 }
 
-/// A verified block outranks unverified ones. All `reports` must have the same length.
+/// Judges each block. All `reports` must have the same length.
 pub(super) fn judge(reports: &[Report]) -> Findings {
     let mut findings = Findings::default();
-    let blocks = reports.first().map_or(0, |(_, blocks)| blocks.len());
+    let blocks = reports.first().map_or(0, |report| report.blocks.len());
     for block in 0..blocks {
-        let states = || reports.iter().map(|(member, blocks)| (*member, blocks[block]));
-        let is_any_verified = states().any(|(_, state)| matches!(state, Block::Verified(_)));
-        let mut candidates = states().filter_map(|(member, state)| match state {
-            Block::Verified(digest) => Some((member, digest)),
-            Block::Unverified(digest) if !is_any_verified => Some((member, digest)),
-            _ => None,
-        });
-        let Some((source, digest)) = candidates.next() else {
-            findings.lost.push(block);
-            continue;
-        };
-        let mut unverified = Mask::default();
-        let mut targets = Mask::default();
-        let mut expected = None;
-        for (member, state) in states() {
-            match state {
-                Block::Unverified(_) => unverified.add(member),
-                Block::Damaged { expected: Some(crc) } => expected = Some(crc),
-                _ => {}
-            }
-            if state.digest() != Some(digest) {
-                targets.add(member);
-            }
-        }
-        findings.unverified = findings.unverified.with(unverified);
-        let is_unanimous = candidates.all(|(_, other)| other == digest);
-        let is_confirmed = is_any_verified || (is_unanimous && expected == Some(digest.crc));
-        // A crash may have hidden the very damage that another member still knows about.
-        let is_doubted = !is_confirmed && states().any(|(_, state)| state == Block::Lost);
-        if !is_confirmed && let Some(crc) = expected {
-            findings.checksums.push(ChecksumRepair { block, crc, targets: unverified });
-        } else if is_doubted || !is_unanimous {
-            findings.different.push(block);
-        } else if !targets.is_empty() {
-            findings.repairs.push(Repair { block, source, digest, targets });
-        }
+        judge_block(reports, block, &mut findings);
     }
     findings
+}
+
+/// Each member with its state of `block`.
+fn states(reports: &[Report], block: usize) -> impl Iterator<Item = (usize, Block)> {
+    reports.iter().map(move |report| (report.member, report.blocks[block]))
+}
+
+fn judge_block(reports: &[Report], block: usize, findings: &mut Findings) {
+    // A verified block outranks unverified ones.
+    let is_any_verified =
+        states(reports, block).any(|(_, state)| matches!(state, Block::Verified(_)));
+    let mut candidates = states(reports, block).filter_map(|(member, state)| match state {
+        Block::Verified(digest) => Some((member, digest)),
+        Block::Unverified(digest) if !is_any_verified => Some((member, digest)),
+        _ => None,
+    });
+    let Some((source, digest)) = candidates.next() else {
+        findings.lost.push(block);
+        return;
+    };
+    let is_unanimous = candidates.all(|(_, other)| other == digest);
+
+    let mut unverified = Mask::default();
+    let mut targets = Mask::default();
+    let mut expected = None;
+    for (member, state) in states(reports, block) {
+        match state {
+            Block::Unverified(_) => unverified.add(member),
+            Block::Damaged { expected: Some(crc) } => expected = Some(crc),
+            _ => {}
+        }
+        if state.digest() != Some(digest) {
+            targets.add(member);
+        }
+    }
+    findings.unverified = findings.unverified.with(unverified);
+
+    // A member that cannot read the block may still know its checksum, and so confirm unverified content.
+    let is_confirmed = is_any_verified || (is_unanimous && expected == Some(digest.crc));
+    // A crash may have hidden the very damage that another member still knows about.
+    let is_doubted = !is_confirmed && states(reports, block).any(|(_, state)| state == Block::Lost);
+    if !is_confirmed && let Some(crc) = expected {
+        findings.checksums.push(ChecksumRepair { block, crc, targets: unverified });
+    } else if is_doubted || !is_unanimous {
+        findings.different.push(block);
+    } else if !targets.is_empty() {
+        findings.repairs.push(Repair { block, source, digest, targets });
+    }
 }
 
 #[cfg(test)]
@@ -108,8 +125,11 @@ mod tests {
             (&[DAMAGED, Lost], "lost"),
         ];
         for (states, expected) in table {
-            let reports: Vec<Report> =
-                states.iter().map(|state| vec![*state]).enumerate().collect();
+            let reports: Vec<Report> = states
+                .iter()
+                .enumerate()
+                .map(|(member, state)| Report { member, blocks: vec![*state] })
+                .collect();
             let findings = judge(&reports);
             let verdict = match (&findings.repairs[..], &findings.lost[..], &findings.different[..])
             {

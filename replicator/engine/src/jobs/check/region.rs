@@ -52,13 +52,19 @@ pub(super) struct Tally {
     pub lost: Vec<LostBlocks>,
 }
 
+/// A member that takes part in a check.
+struct Participant {
+    member: usize,
+    /// Its link when the check began. On another link, it may have left the ISR in between.
+    link: Option<LinkId>,
+}
+
 pub(super) struct RegionCheck {
     job: Job,
     offset: u64,
     /// The bytes of the region in the head.
     len: u64,
-    /// Each member with its link. On another link, it may have left the ISR in between.
-    members: Vec<(usize, Option<LinkId>)>,
+    participants: Vec<Participant>,
     stage: Stage,
     /// The first is being checked. Without any, the head is.
     snapshots: VecDeque<StoredSnapshot>,
@@ -93,11 +99,14 @@ impl RegionCheck {
             job,
             offset,
             len: REGION.min(core.config().size - offset),
-            members: members.iter().map(|member| (member, core.member(member).link_id())).collect(),
+            participants: members
+                .iter()
+                .map(|member| Participant { member, link: core.member(member).link_id() })
+                .collect(),
             stage: Stage::Listing,
             snapshots: VecDeque::new(),
             base: None,
-            reports: members.iter().map(|member| (member, Vec::new())).collect(),
+            reports: members.iter().map(|member| Report { member, blocks: Vec::new() }).collect(),
             pending: 0,
             is_deleted: false,
             repairs: BTreeMap::new(),
@@ -129,7 +138,7 @@ impl RegionCheck {
     }
 
     pub fn members(&self) -> impl Iterator<Item = usize> {
-        self.members.iter().map(|(member, _)| *member)
+        self.participants.iter().map(|participant| participant.member)
     }
 
     /// Asks all members for the state of the current version.
@@ -192,14 +201,7 @@ impl RegionCheck {
 
     fn stage_ended(&mut self, core: &mut Core) -> Next {
         if core::mem::take(&mut self.is_deleted) {
-            // If the base was not to blame, the repeated check fails too.
-            if self.base.take().is_some() {
-                return self.check(core);
-            }
-            return match self.snapshots.pop_front() {
-                Some(_) => self.begin_version(core),
-                None => Next::Abort,
-            };
+            return self.snapshot_deleted(core);
         }
         if self.stage == Stage::Repairing {
             // The repairs may have changed blocks that are shared with the base.
@@ -212,6 +214,7 @@ impl RegionCheck {
         if needs_repair && self.attempts < MAX_REPAIRS {
             return self.repair(core, findings);
         }
+        // Unverified blocks must not become trusted while a known checksum does not confirm them.
         if !findings.checksums.is_empty() {
             return Next::Abort;
         }
@@ -219,15 +222,7 @@ impl RegionCheck {
         let different = findings.different.into_iter().chain(unrepaired);
         self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
         if !findings.unverified.is_empty() {
-            if self.stage == Stage::Trusting {
-                return Next::Abort;
-            }
-            self.stage = Stage::Trusting;
-            for member in findings.unverified.iter() {
-                self.send(core, member, self.check_request(None, true));
-            }
-            core.checksums_changed();
-            return Next::Wait;
+            return self.trust(core, findings.unverified);
         }
 
         let lost: Vec<u64> = findings.lost.into_iter().map(|block| self.offset_of(block)).collect();
@@ -235,6 +230,32 @@ impl RegionCheck {
         let Some(checked) = self.snapshots.pop_front() else { return Next::Done };
         self.base = Some(checked.snapshot);
         self.begin_version(core)
+    }
+
+    /// Continues after a member has replied that the current snapshot or the base no longer exists.
+    fn snapshot_deleted(&mut self, core: &mut Core) -> Next {
+        // If the base was not to blame, the repeated check fails too.
+        if self.base.take().is_some() {
+            return self.check(core);
+        }
+        match self.snapshots.pop_front() {
+            Some(_) => self.begin_version(core),
+            None => Next::Abort,
+        }
+    }
+
+    /// Has `members` trust their unverified blocks, which have now been compared. The check is aborted if
+    /// they have just been asked to, and still report such blocks.
+    fn trust(&mut self, core: &mut Core, members: Mask) -> Next {
+        if self.stage == Stage::Trusting {
+            return Next::Abort;
+        }
+        self.stage = Stage::Trusting;
+        for member in members.iter() {
+            self.send(core, member, self.check_request(None, true));
+        }
+        core.checksums_changed();
+        Next::Wait
     }
 
     fn begin_version(&mut self, core: &mut Core) -> Next {
@@ -290,9 +311,11 @@ impl RegionCheck {
     /// Returns false if `blocks` do not fit the request.
     fn add_report(&mut self, member: usize, base: Option<SnapshotId>, blocks: &[Block]) -> bool {
         let count = (self.version_len() / BLOCK) as usize;
-        let Some((_, known)) = self.reports.iter_mut().find(|(of, _)| *of == member) else {
+        let Some(report) = self.reports.iter_mut().find(|report| report.member == member) else {
             return false;
         };
+        // With a base, the member's previous report stays valid for the blocks that are shared with it.
+        let known = &mut report.blocks;
         if base.is_none() {
             known.clear();
         }
@@ -305,10 +328,11 @@ impl RegionCheck {
         blocks.is_empty() || blocks.len() == count
     }
 
+    /// Whether all participants have stayed in sync since the check began.
     fn is_current(&self, core: &Core) -> bool {
-        self.members.iter().all(|(index, link)| {
-            let member = core.member(*index);
-            member.may_be_in_sync() && member.is_healthy() && member.link_id() == *link
+        self.participants.iter().all(|participant| {
+            let member = core.member(participant.member);
+            member.may_be_in_sync() && member.is_healthy() && member.link_id() == participant.link
         })
     }
 

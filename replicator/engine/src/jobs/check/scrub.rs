@@ -64,12 +64,21 @@ fn is_replica_absent(core: &Core) -> bool {
     !core.which(is_absent).is_empty()
 }
 
-/// The number of regions per batch, and the interval between batches.
-fn batch(regions: u64, period: Duration) -> (u64, Duration) {
-    let batches = (period.as_nanos() / MIN_INTERVAL.as_nanos()).max(1);
-    let batch = u128::from(regions).div_ceil(batches).min(u128::from(MAX_BATCH)) as u64;
-    let nanos = period.as_nanos() * u128::from(batch) / u128::from(regions);
-    (batch, Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)))
+/// How the batches are spread over the period.
+struct Pace {
+    /// The number of regions in a batch.
+    batch: u64,
+    /// The time between batches.
+    interval: Duration,
+}
+
+impl Pace {
+    fn new(regions: u64, period: Duration) -> Self {
+        let batches = (period.as_nanos() / MIN_INTERVAL.as_nanos()).max(1);
+        let batch = u128::from(regions).div_ceil(batches).min(u128::from(MAX_BATCH)) as u64;
+        let nanos = period.as_nanos() * u128::from(batch) / u128::from(regions);
+        Self { batch, interval: Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)) }
+    }
 }
 
 impl Scrub {
@@ -92,7 +101,7 @@ impl Scrub {
         // Fibonacci hashing spreads successive epochs far apart.
         self.next = core.config().epoch.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) % regions;
         self.left = regions;
-        self.due = core.now().after(batch(regions, period).1);
+        self.due = core.now().after(Pace::new(regions, period).interval);
     }
 
     /// The ticket and byte range of the next batch, if one should start now.
@@ -118,7 +127,8 @@ impl Scrub {
         if self.next >= regions {
             self.next = 0;
         }
-        self.batch = batch(regions, period).0.min(regions - self.next).min(self.left.max(1));
+        self.batch =
+            Pace::new(regions, period).batch.min(regions - self.next).min(self.left.max(1));
         self.tickets += 1;
         let end = ((self.next + self.batch) * REGION).min(core.config().size);
         Some((BACKGROUND | self.tickets, self.next * REGION..end))
@@ -126,33 +136,37 @@ impl Scrub {
 
     /// Records the end of a comparison, whether it was a batch of the scrub or on demand.
     pub(super) fn compared(&mut self, core: &Core, ticket: u64, result: Option<&CompareResult>) {
-        let whole = if is_background(ticket) {
+        let has_covered_volume = if is_background(ticket) {
             let Some(period) = self.period else { return };
-            self.due = core.now().after(batch(regions(core), period).1);
-            self.cut_short += 1;
-            if result.is_none() && self.cut_short < ATTEMPTS {
-                return;
-            }
-            self.cut_short = 0;
-            self.has_gaps |= result.is_none();
-            self.next += self.batch;
-            self.left = self.left.saturating_sub(self.batch);
-            if self.left == 0 {
-                self.left = regions(core);
-                !core::mem::take(&mut self.has_gaps)
-            } else {
-                false
-            }
+            self.due = core.now().after(Pace::new(regions(core), period).interval);
+            self.batch_ended(core, result.is_some())
         } else {
             result.is_some_and(|result| result.bytes >= core.config().size)
                 && !is_replica_absent(core)
         };
-        let status = &mut self.status;
         if let Some(result) = result {
-            status.checked += result.bytes;
+            self.status.checked += result.bytes;
         }
-        if whole {
-            status.finished = Some(core.now());
+        if has_covered_volume {
+            self.status.finished = Some(core.now());
         }
+    }
+
+    /// Moves on to the next batch, unless this one was interrupted and is tried again. Returns whether that
+    /// ends a pass without gaps.
+    fn batch_ended(&mut self, core: &Core, is_complete: bool) -> bool {
+        self.cut_short += 1;
+        if !is_complete && self.cut_short < ATTEMPTS {
+            return false;
+        }
+        self.cut_short = 0;
+        self.has_gaps |= !is_complete;
+        self.next += self.batch;
+        self.left = self.left.saturating_sub(self.batch);
+        if self.left > 0 {
+            return false;
+        }
+        self.left = regions(core);
+        !core::mem::take(&mut self.has_gaps)
     }
 }

@@ -1,7 +1,7 @@
 //! Finds the regions in which an in-sync member has unverified blocks, so that they are checked without
 //! waiting for the scrub (docs/decisions/0092-unverified-blocks.md).
 
-use crate::core::{Answer, Core, Mask, Member, Outcome, Purpose, Unverified};
+use crate::core::{Answer, Core, Mask, Outcome, Purpose, Unverified};
 use std::collections::{BTreeMap, BTreeSet};
 use types::REGION;
 use wire::{Reply, Request};
@@ -45,12 +45,14 @@ impl Verification {
 
     /// The next region to check, in a cycle.
     pub fn next_region(&mut self, core: &Core) -> Option<u32> {
-        let first_from = |from: u32| {
-            let members = core.members().iter().filter(|member| member.may_be_in_sync());
-            members.filter_map(|member: &Member| member.unverified.first_from(from)).min()
-        };
-        let region = first_from(self.next).or_else(|| first_from(0))?;
+        let region = first_unverified(core, self.next).or_else(|| first_unverified(core, 0))?;
         self.next = region + 1;
         Some(region)
     }
+}
+
+/// The first region from `from` on that an in-sync member has listed as unverified.
+fn first_unverified(core: &Core, from: u32) -> Option<u32> {
+    let members = core.members().iter().filter(|member| member.may_be_in_sync());
+    members.filter_map(|member| member.unverified.first_from(from)).min()
 }

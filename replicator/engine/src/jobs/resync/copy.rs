@@ -1,15 +1,17 @@
 //! Copies one region, or part of one, to a resync target (R19, R21). It hashes the range on both
 //! sides, reads the blocks that differ from the source, and writes them to the target. If either side has a
-//! bad block, the range is [salvaged](salvage) instead.
+//! bad block, the range is copied [block by block](bad_blocks) instead.
 
+use super::bad_blocks::{self, Action, History, SourceBlock};
 use super::hashes::Hashes;
-use super::salvage::{self, Action, History, SourceBlock};
-use super::what_to_copy;
+use super::what_to_copy::{self, Segment, Span};
 use crate::api::Output;
-use crate::core::{Answer, Core, Job, Mask, Member, Outcome, Purpose, is_unreadable};
+use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
 use std::collections::BTreeMap;
 use types::{BLOCK, Buf, SnapshotId, crc32c};
 use wire::{Block, Digest, Reply, Request, WireError};
+
+const MISMATCH: &str = "a reply did not match its request";
 
 /// `len` bytes at `offset` of the live volume (the head), or of a snapshot that the target is
 /// missing.
@@ -34,14 +36,36 @@ pub(super) enum Copied {
     Failed(String),
 }
 
+/// One member's reply to [`Request::Check`].
+struct Report {
+    member: usize,
+    blocks: Vec<Block>,
+}
+
+impl Report {
+    /// The check has no base, so a shared block is unallocated. So are all blocks if the list is empty.
+    fn state_of(&self, block: usize) -> Block {
+        match self.blocks.get(block) {
+            None | Some(Block::Shared) => Block::Verified(Digest::ZEROS),
+            Some(state) => *state,
+        }
+    }
+}
+
+/// ```text
+/// Hashing ──▶ Copying
+///    └───────────┴──▶ Interrupted ──▶ Checking ──▶ CopyingBlocks
+///       a bad block
+/// ```
 enum Stage {
     Hashing(Hashes),
     Copying,
     /// A bad block was met, and the requests in flight are ending.
     Interrupted,
     /// The state of each block is being requested. These members have reported it.
-    Checking(Vec<(usize, Vec<Block>)>),
-    Salvaging,
+    Checking(Vec<Report>),
+    /// The [`Action`] for each block is being carried out.
+    CopyingBlocks,
     /// The source has deleted the snapshot, and the requests in flight are ending.
     Gone,
 }
@@ -50,8 +74,8 @@ pub(super) struct RegionCopy {
     region: Region,
     purpose: Purpose,
     stage: Stage,
-    /// The offsets and lengths that may differ, if they are known without hashing.
-    known: Option<Vec<(u64, u64)>>,
+    /// The parts that may differ, if they are known without hashing.
+    known: Option<Vec<Span>>,
     /// The number of requests in flight.
     in_flight: u32,
     /// The members whose blocks were checked as possible sources.
@@ -67,7 +91,7 @@ pub(super) struct RegionCopy {
 }
 
 impl RegionCopy {
-    pub fn new(id: u64, region: Region, known: Option<Vec<(u64, u64)>>) -> Self {
+    pub fn new(id: u64, region: Region, known: Option<Vec<Span>>) -> Self {
         Self {
             region,
             purpose: Purpose::Job(Job::Copy(id)),
@@ -106,8 +130,8 @@ impl RegionCopy {
     /// caller must keep writes out of the range from now on.
     pub fn begin(&mut self, core: &mut Core) {
         let Region { target, source, snapshot, offset, len } = self.region;
-        if let Some(extents) = self.known.take() {
-            self.copy(core, extents);
+        if let Some(spans) = self.known.take() {
+            self.copy(core, spans);
         } else if let Some(snapshot) = snapshot {
             self.send(core, source, Request::HashSnapshot { snapshot, offset, len });
             self.send(core, target, Request::Hash { offset, len });
@@ -122,35 +146,65 @@ impl RegionCopy {
     pub fn answered(&mut self, core: &mut Core, answer: Answer, copied: &mut u64) -> Copied {
         let Answer { member, request, outcome, .. } = answer;
         self.in_flight -= 1;
-        match (outcome, request, &mut self.stage) {
-            (Outcome::Disconnected, ..) => {
-                return Copied::Failed("a replica was disconnected".into());
-            }
+        match outcome {
+            Outcome::Disconnected => return Copied::Failed("a replica was disconnected".into()),
             // The target keeps the block, and the check that follows its return repairs the source.
-            (Outcome::Refused(_), Some(Request::Repair { .. }), _) => {}
-            (Outcome::Refused(error), request, _) => {
+            Outcome::Refused(_) if matches!(request, Some(Request::Repair { .. })) => {}
+            Outcome::Refused(error) => {
                 if let Some(end) = self.refused(member, request.as_ref(), &error) {
                     return end;
                 }
             }
-            (_, _, Stage::Interrupted | Stage::Gone) => {}
-            (Outcome::Replied(Reply::Hashes(found)), _, Stage::Hashing(hashes))
-                if hashes.fit(&found) =>
-            {
+            // These stages only wait for the requests in flight to end.
+            Outcome::Replied(_) if matches!(self.stage, Stage::Interrupted | Stage::Gone) => {}
+            Outcome::Replied(reply) => {
+                let handled = match reply {
+                    Reply::Done => self.change_confirmed(core, member, request, copied),
+                    reply => self.read_answered(core, member, request, reply),
+                };
+                if let Err(reason) = handled {
+                    return Copied::Failed(reason.into());
+                }
+            }
+        }
+        if self.in_flight > 0 { Copied::NotYet } else { self.stage_ended(core) }
+    }
+
+    /// Starts the next stage, if there is one, once no request is in flight.
+    fn stage_ended(&mut self, core: &mut Core) -> Copied {
+        match core::mem::replace(&mut self.stage, Stage::CopyingBlocks) {
+            Stage::Interrupted => self.check(core),
+            Stage::Checking(reports) => self.copy_blocks(core, &reports),
+            Stage::Gone => return Copied::SnapshotGone,
+            Stage::Hashing(_) | Stage::Copying | Stage::CopyingBlocks => {}
+        }
+        if self.in_flight == 0 { Copied::All } else { Copied::NotYet }
+    }
+
+    /// Handles the reply to a request that changes nothing. An error is the reason why the copy fails.
+    fn read_answered(
+        &mut self,
+        core: &mut Core,
+        member: usize,
+        request: Option<Request>,
+        reply: Reply,
+    ) -> Result<(), &'static str> {
+        match (reply, request, &mut self.stage) {
+            (Reply::Hashes(found), _, Stage::Hashing(hashes)) if hashes.fit(&found) => {
                 self.hashed(core, found);
             }
-            (Outcome::Replied(Reply::Blocks(blocks)), _, Stage::Checking(reports))
+            (Reply::Blocks(blocks), _, Stage::Checking(reports))
                 if blocks.is_empty() || blocks.len() as u64 == self.region.len / BLOCK =>
             {
-                reports.push((member, blocks));
+                reports.push(Report { member, blocks });
             }
-            (Outcome::Replied(Reply::Mark(mark)), _, Stage::Checking(_)) => {
+            (Reply::Mark(mark), _, Stage::Checking(_)) => {
                 if mark.lists(core.member(self.region.target).spec.replica) {
                     self.opened_with_target.add(member);
                 }
             }
             (
-                Outcome::Replied(Reply::Data { data, crc }),
+                Reply::Data { data, crc },
                 Some(Request::Read { offset, len } | Request::ReadSnapshot { offset, len, .. }),
                 _,
             ) => {
@@ -158,48 +212,44 @@ impl RegionCopy {
                 // verify.
                 let is_local = core.member(member).is_local();
                 if data.len() != len as usize || !is_local && crc32c(data.as_slice()) != crc {
-                    return Copied::Failed("data were damaged in transit".into());
+                    return Err("data were damaged in transit");
                 }
                 self.data_read(core, offset, &data, crc);
             }
-            (Outcome::Replied(Reply::Done), Some(Request::Repair { .. }), _) => {
+            _ => return Err(MISMATCH),
+        }
+        Ok(())
+    }
+
+    /// Handles [`Reply::Done`]. An error is the reason why the copy fails.
+    fn change_confirmed(
+        &mut self,
+        core: &mut Core,
+        member: usize,
+        request: Option<Request>,
+        copied: &mut u64,
+    ) -> Result<(), &'static str> {
+        match request {
+            Some(Request::Repair { .. }) => {
                 core.checksums_changed();
                 let replica = core.member(member).spec.replica;
                 core.emit(Output::Repaired { replica, blocks: 1 });
             }
-            (Outcome::Replied(Reply::Done), Some(Request::RepairChecksum { .. }), _) => {}
-            (Outcome::Replied(Reply::Done), Some(Request::MarkLost { offset, .. }), _) => {
+            Some(Request::RepairChecksum { .. }) => {}
+            Some(Request::MarkLost { offset, .. }) => {
                 *copied += BLOCK;
                 if let Some(Action::MarkLost { expected: Some(crc) }) =
                     self.unfinished.remove(&offset)
                 {
-                    self.send(
-                        core,
-                        member,
-                        Request::RepairChecksum { snapshot: None, offset, crc },
-                    );
+                    let request = Request::RepairChecksum { snapshot: None, offset, crc };
+                    self.send(core, member, request);
                 }
             }
-            (Outcome::Replied(Reply::Done), Some(Request::Write { data, .. }), _) => {
-                *copied += data.len() as u64;
-            }
-            (Outcome::Replied(Reply::Done), Some(Request::WriteZeroes { len, .. }), _) => {
-                *copied += len;
-            }
-            (Outcome::Replied(_), ..) => {
-                return Copied::Failed("a reply did not match its request".into());
-            }
+            Some(Request::Write { data, .. }) => *copied += data.len() as u64,
+            Some(Request::WriteZeroes { len, .. }) => *copied += len,
+            _ => return Err(MISMATCH),
         }
-
-        if self.in_flight == 0 {
-            match core::mem::replace(&mut self.stage, Stage::Salvaging) {
-                Stage::Interrupted => self.check(core),
-                Stage::Checking(reports) => self.salvage(core, &reports),
-                Stage::Gone => return Copied::SnapshotGone,
-                Stage::Hashing(_) | Stage::Copying | Stage::Salvaging => {}
-            }
-        }
-        if self.in_flight == 0 { Copied::All } else { Copied::NotYet }
+        Ok(())
     }
 
     /// Returns `None` if the copy can continue.
@@ -215,6 +265,8 @@ impl RegionCopy {
             self.stage = Stage::Gone;
             return None;
         }
+        // Only the last answer brings its request back. The one request that goes to two members asks for
+        // hashes, so an answer without its request belongs to a read.
         if is_unreadable(error) && request.is_none_or(Request::is_read) {
             self.is_source_damaged |= member == source;
             if matches!(self.stage, Stage::Hashing(_) | Stage::Copying | Stage::Interrupted) {
@@ -229,40 +281,40 @@ impl RegionCopy {
     fn hashed(&mut self, core: &mut Core, found: Vec<u128>) {
         let Stage::Hashing(hashes) = &mut self.stage else { return };
         if let Some(blocks) = hashes.add(found) {
-            self.copy(core, what_to_copy::extents(self.region.offset, self.region.len, blocks));
+            self.copy(core, what_to_copy::spans(self.region.offset, self.region.len, blocks));
         }
     }
 
     /// Sends all reads at once, because foreground writes may be waiting for the range.
-    fn copy(&mut self, core: &mut Core, extents: Vec<(u64, u64)>) {
+    fn copy(&mut self, core: &mut Core, spans: Vec<Span>) {
         self.stage = Stage::Copying;
-        for (offset, len) in extents {
+        for Span { offset, len } in spans {
             self.read(core, self.region.source, offset, len);
         }
     }
 
     /// Asks the target and all possible sources for the state of each block.
     fn check(&mut self, core: &mut Core) {
-        let Region { target, source, snapshot, offset, len } = self.region;
-        let request = |snapshot| Request::Check {
-            snapshot,
-            base: None,
-            offset,
-            len: len as u32,
-            trust: false,
-        };
+        let Region { target, source, snapshot, .. } = self.region;
+        self.sources = Mask::one(source);
         // During the attach, the other members may differ from the source.
-        let is_source =
-            |member: &Member| core.is_active() && member.is_source() && member.has_sealed();
-        self.sources = core.which(is_source).with(Mask::one(source));
+        if core.is_active() {
+            self.sources = self.sources.with(core.which(|m| m.is_source() && m.has_sealed()));
+        }
         self.stage = Stage::Checking(Vec::new());
         for member in self.sources.iter() {
-            self.send(core, member, request(snapshot));
+            self.send(core, member, self.check_request(snapshot));
             if core.member(member).info.is_some_and(|info| info.opening_mark) {
                 self.send(core, member, Request::OpeningMark);
             }
         }
-        self.send(core, target, request(None));
+        // The target is written in its head, also while a snapshot is transferred.
+        self.send(core, target, self.check_request(None));
+    }
+
+    fn check_request(&self, snapshot: Option<SnapshotId>) -> Request {
+        let Region { offset, len, .. } = self.region;
+        Request::Check { snapshot, base: None, offset, len: len as u32, trust: false }
     }
 
     fn history(&self, core: &Core) -> History {
@@ -278,33 +330,40 @@ impl RegionCopy {
         }
     }
 
-    fn salvage(&mut self, core: &mut Core, reports: &[(usize, Vec<Block>)]) {
-        let Region { target, offset, len, .. } = self.region;
+    /// Plans each block from the members' `reports`, and starts to carry that out.
+    fn copy_blocks(&mut self, core: &mut Core, reports: &[Report]) {
+        let Region { offset, len, .. } = self.region;
         let history = self.history(core);
         let mut actions = Vec::new();
         for block in 0..(len / BLOCK) as usize {
-            let mut sources = Vec::new();
-            let mut of_target = Block::Lost;
-            for &(member, ref blocks) in reports {
-                let stored = blocks.get(block).filter(|state| **state != Block::Shared);
-                let state = stored.copied().unwrap_or(Block::Verified(Digest::ZEROS));
-                if member == target {
-                    of_target = state;
-                } else {
-                    self.is_source_damaged |= state.digest().is_none();
-                    let opened_with_target = self.opened_with_target.has(member);
-                    sources.push(SourceBlock { member, state, opened_with_target });
-                }
-            }
-            actions.push(salvage::plan(&sources, of_target, history));
+            actions.push(self.plan_block(block, reports, history));
         }
 
+        // Consecutive blocks from the same source share one read.
         let mut at = offset;
         for run in actions.chunk_by(|a, b| a == b && matches!(a, Action::Copy(_))) {
             let len = run.len() as u64 * BLOCK;
             self.carry_out(core, run[0], at, len);
             at += len;
         }
+    }
+
+    /// Decides the action for one block, and notes whether a source has lost the block.
+    fn plan_block(&mut self, block: usize, reports: &[Report], history: History) -> Action {
+        let mut sources = Vec::new();
+        let mut of_target = Block::Lost;
+        for report in reports {
+            let member = report.member;
+            let state = report.state_of(block);
+            if member == self.region.target {
+                of_target = state;
+            } else {
+                self.is_source_damaged |= state.digest().is_none();
+                let opened_with_target = self.opened_with_target.has(member);
+                sources.push(SourceBlock { member, state, opened_with_target });
+            }
+        }
+        bad_blocks::plan(&sources, of_target, history)
     }
 
     /// Only a copy from a source covers more than one block.
@@ -329,15 +388,17 @@ impl RegionCopy {
     fn data_read(&mut self, core: &mut Core, offset: u64, data: &Buf, crc: u32) {
         let Region { source, target, snapshot, .. } = self.region;
         match self.unfinished.remove(&offset) {
+            // Only reads from the target are recorded, so these data come from a source.
             None => self.write(core, target, offset, data, crc),
             Some(Action::CopyBack) => {
                 self.writes_to_source = true;
                 self.write(core, source, offset, data, crc);
             }
-            Some(Action::Inspect { crc }) if salvage::contains_own_crc(data.as_slice()) => {
-                let action = salvage::unproved(self.history(core), Some(crc));
+            Some(Action::Inspect { crc }) if bad_blocks::contains_own_crc(data.as_slice()) => {
+                let action = bad_blocks::unproved(self.history(core), Some(crc));
                 self.carry_out(core, action, offset, BLOCK);
             }
+            // The block is supplied, either as planned or because it has passed the inspection.
             Some(_) => {
                 for member in self.sources.iter() {
                     self.send(
@@ -361,9 +422,9 @@ impl RegionCopy {
 
     /// Writes the `data` that were read at `offset` to member `to`.
     fn write(&mut self, core: &mut Core, to: usize, offset: u64, data: &Buf, crc: u32) {
-        for (range, zeros) in what_to_copy::runs(data) {
+        for Segment { range, is_zeros } in what_to_copy::segments(data) {
             let offset = offset + range.start as u64;
-            let request = if zeros {
+            let request = if is_zeros {
                 // Keep the target thin, so that it needs no more space than the source.
                 Request::WriteZeroes { offset, len: range.len() as u64, era: core.era() }
             } else {

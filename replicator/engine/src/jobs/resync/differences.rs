@@ -7,20 +7,26 @@
 use super::dirty::Side;
 use types::plant::{Bug, planted};
 
-/// For each side, ascending region indices with their chunks. Bit 0 is the first chunk.
+/// Some of the chunks of one region.
+#[derive(Clone, Copy, Default)]
+pub(super) struct RegionChunks {
+    pub region: u32,
+    /// Bit 0 is the first chunk.
+    pub chunks: u64,
+}
+
+/// The chunks in which each side differs from the base. Both lists are in ascending order of regions.
 #[derive(Default)]
 pub(super) struct Differences {
-    source: Vec<(u32, u64)>,
-    target: Vec<(u32, u64)>,
-    /// The region being copied.
-    deferred_region: u32,
-    /// The chunks that were written in `deferred_region` after the listing.
-    deferred_chunks: u64,
+    source: Vec<RegionChunks>,
+    target: Vec<RegionChunks>,
+    /// The chunks of the region being copied that were written after the listing.
+    deferred: RegionChunks,
 }
 
 impl Differences {
     /// Adds the next entries of one side.
-    pub fn add(&mut self, side: Side, regions: impl Iterator<Item = (u32, u64)>) {
+    pub fn add(&mut self, side: Side, regions: impl Iterator<Item = RegionChunks>) {
         match side {
             Side::Source => self.source.extend(regions),
             Side::Target if planted(Bug::TargetEqualsBase) => {}
@@ -31,8 +37,7 @@ impl Differences {
     /// Adds the chunks that were deferred for the target in the region that the resync has just reached.
     pub fn add_deferred(&mut self, region: u32, chunks: u64) {
         if !planted(Bug::DeferredForgotten) {
-            self.deferred_region = region;
-            self.deferred_chunks = chunks;
+            self.deferred = RegionChunks { region, chunks };
         }
     }
 
@@ -42,14 +47,14 @@ impl Differences {
         if chunks_of(&self.target, region) != 0 {
             return None;
         }
-        let deferred = if self.deferred_region == region { self.deferred_chunks } else { 0 };
+        let deferred = if self.deferred.region == region { self.deferred.chunks } else { 0 };
         Some(chunks_of(&self.source, region) | deferred)
     }
 }
 
-fn chunks_of(list: &[(u32, u64)], region: u32) -> u64 {
-    match list.binary_search_by_key(&region, |(at, _)| *at) {
-        Ok(position) => list[position].1,
+fn chunks_of(list: &[RegionChunks], region: u32) -> u64 {
+    match list.binary_search_by_key(&region, |entry| entry.region) {
+        Ok(position) => list[position].chunks,
         Err(_) => 0,
     }
 }

@@ -8,9 +8,9 @@
 //! Outside the first two lists, the target therefore equals the snapshot. In the opposite order, a discard
 //! between them could hide a region from both.
 
-use super::differences::Differences;
+use super::differences::{Differences, RegionChunks};
 use super::dirty::{Dirty, Side};
-use super::what_to_copy::{self, Baseline, is_within};
+use super::what_to_copy::{self, Baseline, CopyStep, IntentQuery, is_within};
 use crate::core::{Answer, Core, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
 use std::collections::BTreeSet;
@@ -68,14 +68,29 @@ impl Plan {
         }
     }
 
+    /// Adds regions in which the source's head differs from the snapshot. The target may have their later
+    /// contents now, and will lack those after the transfer, so both this pass and the next look at them.
+    fn add_later_changes(&mut self, page: impl Iterator<Item = RegionChunks>, volume_size: u64) {
+        for RegionChunks { region, .. } in page {
+            if is_within(region, volume_size) {
+                self.regions.insert(region);
+                self.afterwards.left.insert(region);
+            }
+        }
+    }
+
+    /// Adds one side's differences from the base, for the regions that were selected.
+    fn add_differences(&mut self, side: Side, page: impl Iterator<Item = RegionChunks>) {
+        if let Some(differences) = &mut self.differences {
+            differences.add(side, page.filter(|entry| self.regions.contains(&entry.region)));
+        }
+    }
+
     /// Like [`Dirty::step`], but there may be nothing to copy.
-    pub fn step(&self, rest: &Range<u64>, most: u64) -> (u64, Option<Vec<(u64, u64)>>) {
+    pub fn step(&self, rest: &Range<u64>, most: u64) -> CopyStep {
         let region = (rest.start / REGION) as u32;
         match self.differences.as_ref().and_then(|differences| differences.missing(region)) {
-            Some(chunks) => {
-                let (len, extents) = what_to_copy::step(chunks, rest, most);
-                (len, Some(extents))
-            }
+            Some(chunks) => what_to_copy::step(chunks, rest, most),
             None => self.dirty.step(rest, most),
         }
     }
@@ -92,6 +107,7 @@ pub(super) enum Listed {
     Failed(String),
 }
 
+/// Which of the three lists in the module documentation is being read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     LaterChanges,
@@ -115,7 +131,7 @@ impl Listing {
         match pass.missing {
             Some(StoredSnapshot { snapshot, .. }) => {
                 // A write that the list does not reflect belongs to an era that is still open.
-                listing.plan.afterwards.equal = source.info.map(|info| info.last_closed);
+                listing.plan.afterwards.equal = source.last_closed();
                 let request =
                     Request::Differences { snapshot: None, base: Some(snapshot), first: 0 };
                 listing.request(core, pass.source, request);
@@ -170,12 +186,13 @@ impl Listing {
         reply: Reply,
     ) -> Result<Option<Request>, &'static str> {
         let side = if member == self.pass.target { Side::Target } else { Side::Source };
-        let is_in_volume = |region: &u32| is_within(*region, core.config().size);
+        let size = core.config().size;
         let plan = &mut self.plan;
         match (request, reply) {
             (Some(Request::Intents { above, first }), Reply::Regions { regions, next }) => {
                 if !(planted(Bug::SourceIntentsOnly) && side == Side::Target) {
-                    plan.regions.extend(regions.into_iter().filter(is_in_volume));
+                    plan.regions
+                        .extend(regions.into_iter().filter(|region| is_within(*region, size)));
                 }
                 Ok(after(first, next)?.map(|first| Request::Intents { above, first }))
             }
@@ -188,15 +205,13 @@ impl Listing {
                 Reply::Dirty { regions, next, .. },
             ) => {
                 let mut next = after(first, next)?;
+                let page =
+                    regions.into_iter().map(|(region, chunks)| RegionChunks { region, chunks });
                 if self.step == Step::LaterChanges {
-                    let changed = regions.iter().map(|(region, _)| *region).filter(is_in_volume);
-                    plan.regions.extend(changed.clone());
-                    plan.afterwards.left.extend(changed);
+                    plan.add_later_changes(page, size);
                 } else {
-                    if let Some(differences) = &mut plan.differences {
-                        let is_listed = |(region, _): &(u32, u64)| plan.regions.contains(region);
-                        differences.add(side, regions.into_iter().filter(is_listed));
-                    }
+                    plan.add_differences(side, page);
+                    // Only the selected regions matter, so the next page starts at one of them.
                     next = next.and_then(|next| plan.regions.range(next..).next().copied());
                 }
                 Ok(next.map(|first| Request::Differences { snapshot, base, first }))
@@ -208,7 +223,7 @@ impl Listing {
     fn list_intents(&mut self, core: &mut Core, baseline: &Baseline) {
         let Pass { source, target, missing, .. } = self.pass;
         self.step = Step::Intents;
-        let (above, members) = baseline.intents(core, source, target);
+        let IntentQuery { above, members } = baseline.intents(core, source, target);
         for member in members {
             self.request(core, member, Request::Intents { above, first: 0 });
         }
@@ -219,6 +234,7 @@ impl Listing {
         }
     }
 
+    /// Reduces the listed regions to those that this pass has to look at.
     fn select_regions(&mut self, core: &Core) {
         let size = self.pass.size(core);
         let Plan { regions, dirty, afterwards, .. } = &mut self.plan;

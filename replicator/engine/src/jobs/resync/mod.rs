@@ -25,6 +25,7 @@
 //! From the first step on, the target receives every new write, except in regions that the resync
 //! has yet to reach. A target that is missing snapshots gets those first; see [`run`].
 
+mod bad_blocks;
 mod copy;
 mod differences;
 mod dirty;
@@ -33,7 +34,6 @@ mod listing;
 mod queue;
 mod rounds;
 mod run;
-mod salvage;
 mod targets;
 mod what_to_copy;
 

@@ -29,7 +29,7 @@ impl Rounds {
             return;
         }
         // A long copy whose snapshots expire under it is still advancing.
-        let is_advancing = (1..self.carried_over).contains(&carried_over);
+        let is_advancing = carried_over > 0 && carried_over < self.carried_over;
         if !is_advancing {
             self.count += 1;
         }

@@ -22,7 +22,7 @@ use super::copy::Region;
 use super::listing::{Base, Listed, Listing, Pass, Plan};
 use super::queue::Queue;
 use super::rounds::Rounds;
-use super::what_to_copy::{self, Baseline, contains};
+use super::what_to_copy::{self, Baseline, Span, contains};
 use crate::api::ResyncWindow;
 use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
@@ -108,7 +108,7 @@ pub(super) enum Work {
     /// This many bytes are identical already.
     Skip(u64),
     /// Copy this region. Includes the ranges that may differ, if they are known.
-    Copy(Region, Option<Vec<(u64, u64)>>),
+    Copy(Region, Option<Vec<Span>>),
     /// The target has all data and can join.
     Join,
     /// The resync must end, because the target may have the last intact copy of the block at this offset.
@@ -210,13 +210,11 @@ impl Run {
 
     /// Starts listing once the mutations that the stage waits for have finished.
     pub fn list_if_drained(&mut self, core: &mut Core) {
-        let is_drained = |watermark: u64| {
-            let mut earlier = core.in_flight().take_while(|(seq, _)| *seq < watermark);
-            earlier.all(|(_, req)| req.era().is_none())
-        };
         match self.stage {
-            Stage::Draining { watermark } if is_drained(watermark) => self.list(core),
-            Stage::Rewinding { active: 0, marking: 0, watermark } if is_drained(watermark) => {
+            Stage::Draining { watermark } if is_drained(core, watermark) => self.list(core),
+            Stage::Rewinding { active: 0, marking: 0, watermark }
+                if is_drained(core, watermark) =>
+            {
                 self.list_snapshots(core);
             }
             _ => {}
@@ -224,6 +222,7 @@ impl Run {
     }
 
     pub fn answered(&mut self, core: &mut Core, step: ResyncStep, answer: Answer) -> Next {
+        // The source may still answer a run that was aborted or rewound.
         if let ResyncStep::Snapshots { run } | ResyncStep::List { run } = step
             && run != self.pass.run
         {
@@ -277,17 +276,8 @@ impl Run {
         // Regions that turn out to be equal need a write-intent record too. The source has written
         // them since some third replica left, and the target may later be that replica's source
         // (docs/decisions/0007-resync-by-write-intent.md).
-        let mut mark = |core: &mut Core, run: &Range<u64>| {
-            if !planted(Bug::EqualWithoutIntent) {
-                *marking += 1;
-                let offset = run.start;
-                let len = run.end - run.start;
-                let purpose = Purpose::Resync { target, step: ResyncStep::MarkIntent };
-                core.send_to(target, purpose, Request::MarkIntent { offset, len, era: core.era() });
-            }
-        };
-        for run in queue.mark_ahead().iter() {
-            mark(core, run);
+        for bytes in &queue.mark_ahead() {
+            mark_intent(core, target, bytes, marking);
         }
         if may_begin && let Some(rest) = queue.next() {
             let region = (rest.start / REGION) as u32;
@@ -295,26 +285,33 @@ impl Run {
             if deferred != 0 {
                 self.plan.add_deferred(region, deferred);
                 // The deferred writes may belong to a later era than the region was marked with.
-                mark(core, &rest);
+                mark_intent(core, target, &rest, marking);
             }
-            let (len, known) = self.plan.step(&rest, window.step());
+            let step = self.plan.step(&rest, window.step());
+            let len = step.len;
             queue.take(len);
-            if known.as_ref().is_some_and(Vec::is_empty) {
+            if step.has_nothing_to_copy() {
                 return Work::Skip(len);
             }
             *active += 1;
             let snapshot = self.pass.missing.map(|held| held.snapshot);
-            return Work::Copy(Region { target, source, snapshot, offset: rest.start, len }, known);
+            let region = Region { target, source, snapshot, offset: rest.start, len };
+            return Work::Copy(region, step.known);
         }
         if *active + *marking > 0 || queue.next().is_some() {
             return Work::Nothing;
         }
+        let dropped = core::mem::take(dropped);
+        self.copying_ended(core, dropped)
+    }
+
+    /// Ends the copying stage. `dropped` is empty unless the source has deleted the snapshot.
+    fn copying_ended(&mut self, core: &mut Core, dropped: BTreeSet<u32>) -> Work {
         if let Some(offset) = self.withheld {
             return Work::Withheld(offset);
         }
         let Some(StoredSnapshot { snapshot, size }) = self.pass.missing else { return Work::Join };
-        let left = core::mem::take(dropped);
-        if left.is_empty() {
+        if dropped.is_empty() {
             self.stage = Stage::Taking;
             self.send_to(
                 core,
@@ -323,7 +320,7 @@ impl Run {
                 Request::Snapshot { snapshot, size },
             );
         } else {
-            self.end_pass(core, left);
+            self.end_pass(core, dropped);
         }
         Work::Nothing
     }
@@ -357,11 +354,10 @@ impl Run {
         let Some(of_source) = of_source else { return Next::Wait };
         let Some(of_target) = of_target else { return Next::Wait };
         self.pass.missing = what_to_copy::snapshot(of_source, of_target);
-        let is_on_both = |snapshot: &SnapshotId| {
-            contains(of_source, *snapshot) && contains(of_target, *snapshot)
-        };
+        let transferred =
+            self.transferred.filter(|id| contains(of_source, *id) && contains(of_target, *id));
         let seed = core.member(self.pass.target).spec.seed;
-        let base = self.transferred.filter(is_on_both).or(seed);
+        let base = transferred.or(seed);
         self.pass.base = base.map_or(Base::Empty, Base::Snapshot);
         if let Some(missing) = self.pass.missing {
             let all = of_source.iter().map(|held| held.snapshot);
@@ -392,6 +388,7 @@ impl Run {
         };
         let size = self.pass.size(core);
         let regions: Vec<u32> = core::mem::take(&mut self.plan.regions).into_iter().rev().collect();
+        // While a snapshot is transferred, the target receives no writes that could be deferred.
         if self.pass.missing.is_none() {
             core.defer(self.pass.target, regions.clone(), size);
         }
@@ -413,4 +410,22 @@ impl Run {
     fn send_to(&self, core: &mut Core, member: usize, step: ResyncStep, request: Request) {
         core.send_to(member, Purpose::Resync { target: self.pass.target, step }, request);
     }
+}
+
+/// Whether all mutations below the sequence number `watermark` that were launched have finished.
+fn is_drained(core: &Core, watermark: u64) -> bool {
+    let mut earlier = core.in_flight().take_while(|(seq, _)| *seq < watermark);
+    earlier.all(|(_, req)| req.era().is_none())
+}
+
+/// Sets the target's write-intent records for these bytes (R17), and counts the request in `marking`.
+fn mark_intent(core: &mut Core, target: usize, bytes: &Range<u64>, marking: &mut u32) {
+    if planted(Bug::EqualWithoutIntent) {
+        return;
+    }
+    *marking += 1;
+    let offset = bytes.start;
+    let len = bytes.end - bytes.start;
+    let purpose = Purpose::Resync { target, step: ResyncStep::MarkIntent };
+    core.send_to(target, purpose, Request::MarkIntent { offset, len, era: core.era() });
 }

@@ -3,6 +3,7 @@
 
 use super::copy::{Copied, Region, RegionCopy};
 use super::run::{Next, Run, Work};
+use super::what_to_copy::Span;
 use crate::api::{Output, Progress, ResyncWindow};
 use crate::core::{
     Answer, Context, Core, Event, Job, Join, LockOwner, MAX_MEMBERS, Member, MemberState, Purpose,
@@ -75,8 +76,7 @@ impl Resyncs {
         for index in 0..core.members().len() {
             let member = core.member(index);
             let target = &mut self.targets[index];
-            let away = member.state == MemberState::OutOfSync && member.is_up();
-            if away && target.retry <= core.now() && !member.broken && !member.removed {
+            if needs_resync(member) && target.retry <= core.now() {
                 let Some(source) = source_after(core, target.failures) else { return };
                 self.new_run(index, source).start(core);
             } else if let Some(run) = target.run.as_mut().filter(|run| run.is_waiting()) {
@@ -114,9 +114,20 @@ impl Resyncs {
         self.targets[target].run.insert(Box::new(Run::new(self.last_run, target, source)))
     }
 
+    /// The ids of the region copies that are in progress for `target`.
+    fn copies_to(&self, target: usize) -> Vec<u64> {
+        let copies = self.region_copies.iter().filter(|(_, copy)| copy.region().target == target);
+        copies.map(|(id, _)| *id).collect()
+    }
+
     fn run(&mut self, target: usize) -> Option<&mut Run> {
         self.targets[target].run.as_deref_mut()
     }
+}
+
+/// Whether the member is outside the ISR, connected, and still wanted.
+fn needs_resync(member: &Member) -> bool {
+    member.state == MemberState::OutOfSync && member.is_up() && !member.broken && !member.removed
 }
 
 /// Chooses the source for a target after this many failures: first one with trusted checksums, and among
@@ -125,7 +136,9 @@ fn source_after(core: &Core, failures: u32) -> Option<usize> {
     let mut sources: Vec<usize> = core.which(Member::is_source).iter().collect();
     sources.sort_by_key(|index| {
         let member = core.member(*index);
-        (!member.unverified.is_empty(), !member.is_local())
+        let has_unverified_blocks = !member.unverified.is_empty();
+        let is_remote = !member.is_local();
+        (has_unverified_blocks, is_remote)
     });
     sources.get(failures as usize % sources.len().max(1)).copied()
 }
@@ -221,7 +234,7 @@ fn withhold(cx: &mut impl Context<Resyncs>, target: usize, offset: u64) {
     }
 }
 
-fn begin_copy(cx: &mut impl Context<Resyncs>, region: Region, known: Option<Vec<(u64, u64)>>) {
+fn begin_copy(cx: &mut impl Context<Resyncs>, region: Region, known: Option<Vec<Span>>) {
     let (own, core) = cx.split();
     own.last_copy += 1;
     let id = own.last_copy;
@@ -265,7 +278,7 @@ pub fn copy_answered(cx: &mut impl Context<Resyncs>, id: u64, answer: Answer) {
         Copied::Failed(reason) => abandon(cx, target, &reason),
     }
     if is_damage_settled {
-        cx.emit(Output::SourceDamaged { region: (offset / types::REGION) as u32 });
+        cx.emit(Output::SourceDamaged { region: (offset / REGION) as u32 });
         cx.raise(Event::Damaged(offset..offset + len));
     }
 }
@@ -351,9 +364,7 @@ fn end(cx: &mut impl Context<Resyncs>, target: usize) {
 /// Drops all work for a member that is no longer a target.
 pub fn cancel(cx: &mut impl Context<Resyncs>, target: usize) {
     cx.own().targets[target].run = None;
-    let region_copies =
-        cx.own().region_copies.iter().filter(|(_, copy)| copy.region().target == target);
-    for id in region_copies.map(|(id, _)| *id).collect::<Vec<_>>() {
+    for id in cx.own().copies_to(target) {
         if let Some(copy) = cx.own().region_copies.remove(&id) {
             let source = copy.region().source;
             // The seal on a new link waits for that write, so that no later one can overtake it (R3).

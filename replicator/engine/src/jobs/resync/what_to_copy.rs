@@ -12,6 +12,28 @@ use types::{
 };
 use wire::StoredSnapshot;
 
+/// Consecutive bytes that one request reads from the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Span {
+    pub offset: u64,
+    pub len: u64,
+}
+
+/// The plan for the first bytes of what remains of a region.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct CopyStep {
+    /// The bytes that the step covers, including those that are identical already.
+    pub len: u64,
+    /// The parts to copy, or `None` if they have to be found by comparing hashes.
+    pub known: Option<Vec<Span>>,
+}
+
+impl CopyStep {
+    pub fn has_nothing_to_copy(&self) -> bool {
+        self.known.as_ref().is_some_and(Vec::is_empty)
+    }
+}
+
 /// The oldest snapshot that the target is missing.
 pub(super) fn snapshot(
     of_source: &[StoredSnapshot],
@@ -35,17 +57,23 @@ pub(super) struct Baseline {
     pub left: BTreeSet<u32>,
 }
 
+/// The write-intent records to list: a region may differ if its record on any of `members` is `above`
+/// this stamp.
+pub(super) struct IntentQuery {
+    pub above: EraStamp,
+    pub members: Vec<usize>,
+}
+
 impl Baseline {
-    /// Returns a stamp and a list of members. A region may differ if its write-intent record on any
-    /// of these members is above the stamp.
-    pub fn intents(&self, core: &Core, source: usize, target: usize) -> (EraStamp, Vec<usize>) {
+    pub fn intents(&self, core: &Core, source: usize, target: usize) -> IntentQuery {
         if let Some(equal) = self.equal {
-            return (equal, vec![source]);
+            return IntentQuery { above: equal, members: vec![source] };
         }
-        let closed = |index: usize| core.member(index).info.map(|info| info.last_closed);
         // An era that only one side has closed was still flushed on both (R18). Using the lower
         // stamp is a second line of defence, at the cost of some needless comparisons.
-        let mut above = closed(source).min(closed(target)).unwrap_or_default();
+        let of_source = core.member(source).last_closed();
+        let of_target = core.member(target).last_closed();
+        let mut above = of_source.min(of_target).unwrap_or_default();
         // A clone starts with a closed era of epoch 0. Outside the ISR, it may be a clone of anything.
         if above.epoch == Epoch(0) && !core.is_attaching() {
             above = EraStamp::default();
@@ -53,21 +81,22 @@ impl Baseline {
         if planted(Bug::DirtySinceAttach) {
             above = EraStamp { epoch: core.config().epoch, era: Era(0) };
         }
-        (above, vec![source, target])
+        IntentQuery { above, members: vec![source, target] }
     }
 }
 
 /// Plans the next step for `rest`, the remainder of a region of which these `chunks` differ. The step
-/// copies at most `most` bytes. Returns its length, and the offsets and lengths to copy.
-pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> (u64, Vec<(u64, u64)>) {
+/// copies at most `most` bytes. It needs no hashes.
+pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> CopyStep {
     let done = rest.start % REGION / CHUNK;
     let len = rest.end - rest.start;
     // Ignore bits beyond the end: the target may already be expanded (R25), and its bitmap is
     // untrusted input.
     let mut bits = chunks >> done & !u64::MAX.unbounded_shl(len.div_ceil(CHUNK) as u32);
-    let mut extents = Vec::new();
+    let mut spans = Vec::new();
     let mut budget = (most / CHUNK) as u32;
     let mut end = 0;
+    // Each turn takes the lowest run of consecutive chunks out of `bits`.
     while bits != 0 && budget > 0 {
         let first = bits.trailing_zeros();
         let count = (bits >> first).trailing_ones().min(budget);
@@ -75,10 +104,10 @@ pub(super) fn step(chunks: u64, rest: &Range<u64>, most: u64) -> (u64, Vec<(u64,
         budget -= count;
         let start = u64::from(first) * CHUNK;
         end = len.min(start + u64::from(count) * CHUNK);
-        extents.push((rest.start + start, end - start));
+        spans.push(Span { offset: rest.start + start, len: end - start });
     }
     // The last chunk ends the region, so that no step is left with nothing to copy.
-    (if bits == 0 { len } else { end }, extents)
+    CopyStep { len: if bits == 0 { len } else { end }, known: Some(spans) }
 }
 
 /// Whether a volume of `size` bytes has this region.
@@ -86,34 +115,41 @@ pub(super) fn is_within(region: u32, size: u64) -> bool {
     u64::from(region) * REGION < size
 }
 
-/// The offsets and lengths to read from the region of `len` bytes at `offset`, for the hash `blocks` that
-/// differ.
-pub(super) fn extents(offset: u64, len: u64, blocks: Vec<u64>) -> Vec<(u64, u64)> {
+/// What to read from the region of `len` bytes at `offset`, for the hash `blocks` that differ.
+pub(super) fn spans(offset: u64, len: u64, blocks: Vec<u64>) -> Vec<Span> {
     let end = offset + len;
-    let mut extents: Vec<(u64, u64)> = Vec::new();
+    let mut spans: Vec<Span> = Vec::new();
     for block in blocks {
         let start = offset + block * HASH_BLOCK;
         let len = HASH_BLOCK.min(end - start);
-        match extents.last_mut() {
-            Some((s, l)) if *s + *l == start && *l + len <= MAX_IO => *l += len,
-            _ => extents.push((start, len)),
+        match spans.last_mut() {
+            Some(last) if last.offset + last.len == start && last.len + len <= MAX_IO => {
+                last.len += len;
+            }
+            _ => spans.push(Span { offset: start, len }),
         }
     }
-    extents
+    spans
 }
 
-/// Splits `data` into runs of whole hash blocks. The flag is true for a run of all-zero blocks.
-pub(super) fn runs(data: &Buf) -> Vec<(Range<usize>, bool)> {
-    let mut runs: Vec<(Range<usize>, bool)> = Vec::new();
+/// Consecutive hash blocks of a buffer, of which either all or none consist of zeros.
+pub(super) struct Segment {
+    pub range: Range<usize>,
+    pub is_zeros: bool,
+}
+
+/// Splits `data` into the parts that are sent as data and those that are sent as zeros.
+pub(super) fn segments(data: &Buf) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = Vec::new();
     let mut start = 0;
     for block in data.as_slice().chunks(HASH_BLOCK as usize) {
         let end = start + block.len();
-        let zeros = is_zeros(block);
-        match runs.last_mut() {
-            Some((run, kind)) if *kind == zeros => run.end = end,
-            _ => runs.push((start..end, zeros)),
+        let is_zeros = is_zeros(block);
+        match segments.last_mut() {
+            Some(last) if last.is_zeros == is_zeros => last.range.end = end,
+            _ => segments.push(Segment { range: start..end, is_zeros }),
         }
         start = end;
     }
-    runs
+    segments
 }

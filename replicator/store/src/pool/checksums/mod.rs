@@ -71,6 +71,22 @@ pub(super) enum Scope {
     All,
 }
 
+/// The pages that a write-out writes between two syncs.
+#[derive(Debug)]
+pub(super) struct Batch {
+    pub(super) pages: VecDeque<u32>,
+    /// The page at which to continue, if the scope has more.
+    pub(super) next: Option<u32>,
+}
+
+/// An encoded page, and the pool offsets of its copies in the order in which they must be written.
+#[derive(Debug)]
+pub(super) struct PageVersion {
+    pub(super) data: Buf,
+    pub(super) first: u64,
+    pub(super) second: u64,
+}
+
 /// The checksums of a pool. A *span* is a pool offset and a length, in bytes.
 #[derive(Debug)]
 pub(crate) struct ChecksumTable {
@@ -544,10 +560,10 @@ impl ChecksumTable {
 /// Write-out.
 impl ChecksumTable {
     /// Starts a batch with the next pages of `scope`, from page `from` on. The caller must write them all.
-    /// Also returns the page at which to continue, if there are more.
-    pub(super) fn begin_batch(&mut self, scope: Scope, from: u32) -> (VecDeque<u32>, Option<u32>) {
+    pub(super) fn begin_batch(&mut self, scope: Scope, from: u32) -> Batch {
         self.sequence += 1;
         let most = (self.budget / 16 / PAGE_BYTES).max(1);
+        // One page more than a batch holds is collected, to learn where the next batch begins.
         let changed = self.pages.range(from..).filter(|(_, page)| page.is_modified());
         let changed = changed.map(|(number, _)| *number).take(most + 1);
         let mut pages: VecDeque<u32> = match scope {
@@ -568,7 +584,7 @@ impl ChecksumTable {
                 self.unlist(owner, *number);
             }
         }
-        (pages, next)
+        Batch { pages, next }
     }
 
     fn unlist(&mut self, owner: Owner, number: u32) {
@@ -606,9 +622,8 @@ impl ChecksumTable {
         self.update(number, |page| page.set_pinned(false));
     }
 
-    /// Encodes the next version of a pinned page, unless it is still being loaded. Returns the block,
-    /// and the pool offsets of A and B in the order in which they must be written.
-    pub(super) fn next_version(&mut self, number: u32) -> Option<(Buf, [u64; 2])> {
+    /// Encodes the next version of a pinned page, unless it is still being loaded.
+    pub(super) fn next_version(&mut self, number: u32) -> Option<PageVersion> {
         let pool = self.pool;
         let sequence = self.sequence;
         let first_spare = self.first_spare();
@@ -620,6 +635,10 @@ impl ChecksumTable {
             self.unlist(owner, number);
         }
         self.distrusted.set(number, 0);
-        Some((block, [first, 1 - first].map(|copy| self.layout.page(number, copy))))
+        Some(PageVersion {
+            data: block,
+            first: self.layout.page(number, first),
+            second: self.layout.page(number, 1 - first),
+        })
     }
 }

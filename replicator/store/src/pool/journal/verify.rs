@@ -11,6 +11,7 @@ use crate::format::checkpoint::{Body, Checkpoint};
 use crate::format::layout::{Area, Layout, Lsn};
 use crate::format::log_block;
 use crate::format::redundancy::{LogArea, Parity};
+use crate::format::span::Span;
 use crate::format::superblock::{Found, Superblock};
 
 /// A part of the journal, and how much of it has been verified.
@@ -47,11 +48,11 @@ pub(in crate::pool) enum JournalCheck {
 
 impl JournalCheck {
     /// The next span to read, of at most `most` bytes, or `None` if the part is intact.
-    pub(in crate::pool) fn next_read(&self, layout: &Layout, most: u64) -> Option<(u64, u64)> {
+    pub(in crate::pool) fn next_read(&self, layout: &Layout, most: u64) -> Option<Span> {
         match *self {
             Self::Superblock { offset }
             | Self::Header { offset, .. }
-            | Self::Parity { offset, .. } => Some((offset, BLOCK)),
+            | Self::Parity { offset, .. } => Some(Span::block(offset)),
             Self::Log { of, next, end } => {
                 let offset = of.format.log(layout, of.area, next.0 - of.first.0);
                 (next < end).then(|| (offset, most.min((end.0 - next.0) * of.format.log_stride())))
@@ -78,7 +79,7 @@ impl JournalCheck {
                 for copies in data.chunks_exact(of.format.log_stride() as usize) {
                     for copy in copies.chunks_exact(BLOCK as usize) {
                         if log_block::decode(copy, of.generation)
-                            .is_none_or(|(lsn, ..)| lsn != *next)
+                            .is_none_or(|block| block.lsn != *next)
                         {
                             return false;
                         }

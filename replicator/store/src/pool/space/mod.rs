@@ -15,6 +15,7 @@ use self::reserve::Reserve;
 use super::io::{EOPNOTSUPP, InFlight, Io, is_out_of_space};
 use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
+use crate::format::span::Span;
 use crate::slab::Key;
 use crate::state::PoolState;
 
@@ -216,18 +217,18 @@ impl Space {
     }
 
     /// The first and last physical extent of a span.
-    fn extents_of(&self, (offset, len): (u64, u64)) -> (PhysicalExtent, PhysicalExtent) {
+    fn extents_of(&self, Span { offset, len }: Span) -> (PhysicalExtent, PhysicalExtent) {
         (self.layout.physical_at(offset).0, self.layout.physical_at(offset + len - 1).0)
     }
 
     /// I/O on a span begins. Its extents are not reused until it ends.
-    pub(super) fn pin(&mut self, span: (u64, u64)) {
+    pub(super) fn pin(&mut self, span: Span) {
         let (first, last) = self.extents_of(span);
         self.alloc.pin(first, last);
     }
 
     /// I/O on a span has ended.
-    pub(super) fn unpin(&mut self, span: (u64, u64)) {
+    pub(super) fn unpin(&mut self, span: Span) {
         let (first, last) = self.extents_of(span);
         self.alloc.unpin(first, last);
     }

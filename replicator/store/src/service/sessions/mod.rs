@@ -377,7 +377,7 @@ impl Sessions {
     pub(super) fn poll_repairs(
         &mut self,
         index: ReplicaIndex,
-        parts: &[(u64, u64)],
+        parts: &[Range<u64>],
         write: Key,
     ) -> bool {
         self.repairs.poll(index, parts, write)

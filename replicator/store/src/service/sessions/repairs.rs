@@ -3,6 +3,8 @@
 //! The engine's range lock is not enough, because it is released when a check is aborted. The repair's old
 //! data could then land on top of the new data.
 
+use std::ops::Range;
+
 use types::BLOCK;
 
 use crate::format::layout::ReplicaIndex;
@@ -17,6 +19,14 @@ struct Running {
     writes: Vec<Key>,
 }
 
+impl Running {
+    /// Whether the block is in one of these byte ranges of `replica`.
+    fn overlaps(&self, replica: ReplicaIndex, parts: &[Range<u64>]) -> bool {
+        self.replica == replica
+            && parts.iter().any(|part| part.start < self.offset + BLOCK && self.offset < part.end)
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Repairs(Vec<Running>);
 
@@ -27,14 +37,11 @@ impl Repairs {
     }
 
     /// Returns whether the byte ranges `parts` may be written. If not, `write` is woken later.
-    pub(super) fn poll(&mut self, replica: ReplicaIndex, parts: &[(u64, u64)], write: Key) -> bool {
-        let overlaps = |running: &&mut Running| {
-            running.replica == replica
-                && parts
-                    .iter()
-                    .any(|(from, to)| *from < running.offset + BLOCK && running.offset < *to)
+    pub(super) fn poll(&mut self, replica: ReplicaIndex, parts: &[Range<u64>], write: Key) -> bool {
+        let Some(running) = self.0.iter_mut().find(|running| running.overlaps(replica, parts))
+        else {
+            return true;
         };
-        let Some(running) = self.0.iter_mut().find(overlaps) else { return true };
         running.writes.push(write);
         false
     }

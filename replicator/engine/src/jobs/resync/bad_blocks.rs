@@ -66,17 +66,30 @@ pub(super) fn plan(sources: &[SourceBlock], target: Block, history: History) -> 
         Block::Damaged { expected } => expected,
         _ => None,
     });
+    if let Some(source) = best_source(sources, expected) {
+        let is_equal = source.state.digest() == target.digest();
+        return if is_equal { Action::Keep } else { Action::Copy(source.member) };
+    }
+    plan_without_source(sources, target, history, expected)
+}
+
+/// The source to read the block from. `expected` is its checksum, if a source that has lost it knows that.
+fn best_source(sources: &[SourceBlock], expected: Option<u32>) -> Option<&SourceBlock> {
     let readable = sources.iter().filter(|source| match source.state {
         Block::Unverified(digest) => expected.is_none_or(|crc| crc == digest.crc),
         state => state.digest().is_some(),
     });
     // A verified block outranks unverified ones.
-    let best = readable.min_by_key(|source| matches!(source.state, Block::Unverified(_)));
-    if let Some(source) = best {
-        let is_equal = source.state.digest() == target.digest();
-        return if is_equal { Action::Keep } else { Action::Copy(source.member) };
-    }
+    readable.min_by_key(|source| matches!(source.state, Block::Unverified(_)))
+}
 
+/// Plans a block that no source can read, so that the target's copy may be the last one (R37).
+fn plan_without_source(
+    sources: &[SourceBlock],
+    target: Block,
+    history: History,
+    expected: Option<u32>,
+) -> Action {
     let Some(digest) = target.digest() else {
         let is_marked = target == Block::Lost && expected.is_none();
         return if is_marked { Action::Keep } else { Action::MarkLost { expected } };

@@ -229,13 +229,14 @@ pub fn advance(cx: &mut impl Context<Snapshotter>) {
             abort(cx, &format!("an in-sync replica did not answer within {seconds} s"));
         }
         Step::Draining if !is_writing(core) => taking.ask_members(core),
-        Step::Durable if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) => {
-            succeed(cx)
+        Step::Durable => {
+            if taking.reach(core, Barrier::Held) || planted(Bug::ReleaseBeforeGroup) {
+                succeed(cx);
+            } else if waited > HOLD_TIMEOUT {
+                abort(cx, "the other volumes of the group did not hold their writes in time");
+            }
         }
-        Step::Durable if waited > HOLD_TIMEOUT => {
-            abort(cx, "the other volumes of the group did not hold their writes in time")
-        }
-        Step::Draining | Step::Snapshotting | Step::Durable => {}
+        Step::Draining | Step::Snapshotting => {}
     }
 }
 

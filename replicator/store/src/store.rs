@@ -8,6 +8,7 @@ use crate::api::{BlockLocation, FamilyInfo, Input, Output, PoolStats, ReplicaInf
 use crate::error::OpenError;
 use crate::format::layout::Region;
 use crate::format::layout::ReplicaIndex;
+use crate::format::span::Span;
 use crate::pool::Pool;
 use crate::recovery::{self, OpenOptions, PoolDisk};
 use crate::service::Service;
@@ -228,7 +229,7 @@ impl Store {
         let (version, _) = replica.version(snapshot).filter(|(_, size)| offset < *size)?;
         let region = layout.region_of(layout.logical_at(offset).0);
         let trusted = version.is_some() || replica.intent(region) <= replica.attrs().last_closed;
-        let location = |(offset, _)| BlockLocation { offset, trusted };
+        let location = |span: Span| BlockLocation { offset: span.offset, trusted };
         Some(self.pool.span(index, version, offset, BLOCK).map(location))
     }
 

@@ -32,6 +32,7 @@ use std::ops::Range;
 use types::{BLOCK, REGION};
 
 use super::geometry::{self, Geometry, MAX_GUARD, MIN_GUARD, MIN_POOL};
+use super::span::Span;
 use crate::error::OpenError;
 
 /// The version of the on-disk format. A pool with any other version is refused.
@@ -282,7 +283,7 @@ impl Layout {
     /// The checksum pages of a span of data, each with the indices of the span's words in it.
     pub(crate) fn words(
         &self,
-        (offset, len): (u64, u64),
+        Span { offset, len }: Span,
     ) -> impl Iterator<Item = (u32, Range<u16>)> + use<> {
         let (physical, within) = self.physical_at(offset);
         let blocks = self.extent_size / BLOCK;
@@ -313,8 +314,8 @@ impl Layout {
     }
 
     /// Pool offset and length of a physical extent.
-    pub(crate) fn span(&self, physical: PhysicalExtent) -> (u64, u64) {
-        (self.extent_offset(physical), self.extent_size)
+    pub(crate) fn span(&self, physical: PhysicalExtent) -> Span {
+        Span { offset: self.extent_offset(physical), len: self.extent_size }
     }
 
     /// Divides `bytes` by the extent size, which is a power of two. Returns quotient and remainder.
@@ -417,7 +418,7 @@ mod tests {
         for physical in (0..layout.extents).map(PhysicalExtent) {
             assert_eq!(layout.physical_at(layout.extent_offset(physical) + 1), (physical, 1));
             assert_eq!(layout.extent_offset(physical) % layout.extent_size, 0);
-            parts.push(layout.span(physical));
+            parts.push((layout.extent_offset(physical), layout.extent_size));
         }
         parts.sort_unstable();
         parts

@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use types::Instant;
 
+use crate::format::span::Span;
+
 /// A failure is remembered for this multiple of the time that it took. That limits the share of its time
 /// that a disk spends on sectors that are known to be bad.
 const MEMORY_FACTOR: u32 = 15;
@@ -36,8 +38,8 @@ impl BadSectors {
     }
 
     /// The pool offset of the first listed block in a span.
-    pub(super) fn first_in(&self, (offset, len): (u64, u64)) -> Option<u64> {
-        self.blocks.range(offset..offset + len).next().map(|(offset, _)| *offset)
+    pub(super) fn first_in(&self, span: Span) -> Option<u64> {
+        self.blocks.range(span.range()).next().map(|(offset, _)| *offset)
     }
 
     /// The errno of the block at this pool offset, unless the disk has to be asked.
@@ -61,8 +63,8 @@ impl BadSectors {
     }
 
     /// A write to this span has ended, which usually cures a bad sector.
-    pub(super) fn written(&mut self, (offset, len): (u64, u64)) {
-        for (_, failure) in self.blocks.range_mut(offset..offset + len) {
+    pub(super) fn written(&mut self, span: Span) {
+        for (_, failure) in self.blocks.range_mut(span.range()) {
             failure.expires = Instant::default();
         }
     }

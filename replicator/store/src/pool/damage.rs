@@ -9,6 +9,7 @@ use crate::api::{Event, Output};
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::ReplicaIndex;
 use crate::format::lost::mark_lost;
+use crate::format::span::Span;
 use crate::slab::Key;
 
 impl Pool {
@@ -18,7 +19,7 @@ impl Pool {
         &mut self,
         op: Key,
         at: u32,
-        span: (u64, u64),
+        span: Span,
         key: EngineInstance,
         trust: bool,
         out: &mut Vec<Output>,
@@ -62,7 +63,7 @@ impl Pool {
         offset: u64,
         data: Buf,
     ) -> Output {
-        self.space.pin((offset, BLOCK));
+        self.space.pin(Span::block(offset));
         let crc = crc32c(data.as_slice());
         self.ios.write_durably(Io::Repair { op, index, offset, crc }, offset, data)
     }

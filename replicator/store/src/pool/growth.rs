@@ -18,6 +18,7 @@ use crate::api::Output;
 use crate::error::{OpenError, StoreError};
 use crate::format::label::{self, LABEL_BYTES};
 use crate::format::layout::Layout;
+use crate::format::span::Span;
 
 /// A [`crate::Admin::Grow`].
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +90,9 @@ impl Growth {
                 Stage::Idle => match present.resized(size.max(present.size)) {
                     Ok(layout) if layout.extents > present.extents => {
                         self.stage = Stage::ReadingLabel(layout);
-                        out.push(ios.read(Io::GrowthRead, (0, LABEL_BYTES as u64)));
+                        out.push(
+                            ios.read(Io::GrowthRead, Span { offset: 0, len: LABEL_BYTES as u64 }),
+                        );
                     }
                     // The new size adds no extent.
                     Ok(_) => self.finish(Ok(()), out),
@@ -122,7 +125,7 @@ impl Growth {
                 if label::describes_no_other_data(start.as_slice()) =>
             {
                 self.stage = Stage::ReadingEnd(layout);
-                out.push(ios.read(Io::GrowthRead, (size - BLOCK, BLOCK)));
+                out.push(ios.read(Io::GrowthRead, Span::block(size - BLOCK)));
             }
             (Stage::ReadingLabel(_), _) => self.finish(Err(Refusal::OtherPartitions), out),
             (Stage::ReadingEnd(layout), _) => {

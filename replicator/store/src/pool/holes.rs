@@ -205,7 +205,7 @@ impl Pool {
         data: Buf,
     ) -> Output {
         let layout = *self.state().layout();
-        let span = (layout.extent_offset(to) + within, data.len() as u64);
+        let span = Span { offset: layout.extent_offset(to) + within, len: data.len() as u64 };
         let words = &words[(within / BLOCK) as usize..];
         self.checksums.set(Owner::Merges, span, words.iter().copied());
         if let Some(from) = from {

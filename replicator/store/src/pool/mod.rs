@@ -36,7 +36,7 @@ mod write_out;
 use std::ops::Range;
 
 use types::plant::{Bug, planted};
-use types::{BLOCK, BootId, Buf, EraStamp, Instant};
+use types::{BootId, Buf, EraStamp, Instant};
 
 pub(crate) use self::catalog::CatalogWriter;
 pub(crate) use self::checksums::ChecksumTable;
@@ -417,11 +417,12 @@ impl Pool {
         let mut done = 0;
         let mut writes = 0;
         while done < all
-            && let Some((at, len)) = self.state().span(index, None, offset + done, all - done)
+            && let Some(span) = self.state().span(index, None, offset + done, all - done)
         {
+            let Span { offset: at, len } = span;
             let data = data.slice(done as usize..(done + len) as usize);
-            self.space.pin((at, len));
-            self.checksums.write_begins((at, len));
+            self.space.pin(span);
+            self.checksums.write_begins(span);
             let of = (index, offset + done);
             let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), of };
             out.push(self.ios.write(io, at, data));
@@ -633,7 +634,7 @@ impl Pool {
 
     /// Starts [`crate::Admin::Probe`].
     pub(crate) fn probe(&mut self, op: u64) -> Output {
-        self.ios.read(Io::Probe { op }, (0, BLOCK))
+        self.ios.read(Io::Probe { op }, Span::block(0))
     }
 
     /// Makes freed and added extents available, releases memory, continues a scrub, and ends waits

@@ -59,7 +59,7 @@ impl Reads {
             Io::MergeWrite { to, .. } => self.rereads.written(layout.span(to)),
             Io::Zero { first, count } => {
                 let len = u64::from(count) * layout.extent_size;
-                self.rereads.written((layout.extent_offset(first), len));
+                self.rereads.written(Span { offset: layout.extent_offset(first), len });
             }
             _ => {}
         }
@@ -162,7 +162,7 @@ fn inspect(
         let data = done.errno_at(within).is_none().then_some(bytes);
         blocks.extend(checksums.inspect(
             read.ticket,
-            (read.span.offset + within, BLOCK),
+            Span::block(read.span.offset + within),
             data,
             key,
         ));

@@ -33,7 +33,7 @@ struct Reread {
 impl Reread {
     /// The span that is left.
     fn rest(&self) -> Span {
-        (self.read.span.offset + self.done, self.read.span.len - self.done)
+        Span { offset: self.read.span.offset + self.done, len: self.read.span.len - self.done }
     }
 
     fn is_complete(&self) -> bool {
@@ -73,11 +73,6 @@ pub(super) struct Rereads {
     bad_sectors: BadSectors,
 }
 
-/// Whether two spans overlap or are adjacent.
-fn touch(first: Span, second: Span) -> bool {
-    first.0 <= second.0 + second.1 && second.0 <= first.0 + first.1
-}
-
 impl Rereads {
     /// Whether the disk has no bad sector that is known or being searched.
     #[inline]
@@ -95,7 +90,7 @@ impl Rereads {
     #[inline]
     pub(super) fn submit(&mut self, read: DataRead, ios: &mut InFlight, out: &mut Vec<Output>) {
         let disturbs =
-            self.part.is_some_and(|part| part.is_isolated && touch(part.span, read.span));
+            self.part.is_some_and(|part| part.is_isolated && part.span.touches(read.span));
         if disturbs || self.bad_sectors.first_in(read.span).is_some() {
             self.enqueue(read, false);
         } else {
@@ -164,13 +159,13 @@ impl Rereads {
                 let Reread { read, data, unreadable, .. } = self.queue.pop_front()?;
                 return Some((read, DiskData { data: data.freeze(), unreadable }));
             }
-            match self.bad_sectors.errno(reread.rest().0, ios.now()) {
+            match self.bad_sectors.errno(reread.rest().offset, ios.now()) {
                 Some(errno) => reread.add_bad_block(errno),
                 None => self.part = Some(next_part(reread, &self.bad_sectors)),
             }
         }
         let part = self.part.as_mut().filter(|part| part.submitted.is_none())?;
-        if !part.is_isolated || !ios.data_reads().any(|span| touch(span, part.span)) {
+        if !part.is_isolated || !ios.data_reads().any(|span| span.touches(part.span)) {
             part.submitted = Some(ios.now());
             part.is_overwritten = false;
             out.push(ios.read(Io::Reread, part.span));
@@ -181,9 +176,9 @@ impl Rereads {
 
 /// One block if it may be bad, and otherwise all blocks up to the next bad sector.
 fn next_part(reread: &Reread, bad_sectors: &BadSectors) -> Part {
-    let (offset, rest) = reread.rest();
-    let unsuspected = bad_sectors.first_in((offset, rest)).map_or(rest, |bad| bad - offset);
+    let Span { offset, len: rest } = reread.rest();
+    let unsuspected = bad_sectors.first_in(reread.rest()).map_or(rest, |bad| bad - offset);
     let is_isolated = reread.has_failed || unsuspected == 0;
     let len = if is_isolated { BLOCK } else { unsuspected };
-    Part { span: (offset, len), is_isolated, submitted: None, is_overwritten: false }
+    Part { span: Span { offset, len }, is_isolated, submitted: None, is_overwritten: false }
 }

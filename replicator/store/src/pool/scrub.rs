@@ -189,7 +189,8 @@ impl Scrub {
                     let done = found.len() as u64;
                     let left = pool.catalog.used().saturating_sub(done);
                     if left > 0 {
-                        return Some((layout.catalog(*copy) + done, left.min(CHUNK)));
+                        let offset = layout.catalog(*copy) + done;
+                        return Some(Span { offset, len: left.min(CHUNK) });
                     }
                     Stage::BeforeCatalog { copy: *copy + 1 }
                 }
@@ -198,7 +199,7 @@ impl Scrub {
                     let singly_until = *singly_until;
                     return self.next_pages(pool, from, singly_until, out);
                 }
-                Stage::FirstCopy { page, .. } => return Some((layout.page(*page, 0), BLOCK)),
+                Stage::FirstCopy { page, .. } => return Some(Span::block(layout.page(*page, 0))),
             };
         }
     }
@@ -239,7 +240,7 @@ impl Scrub {
             len += 2 * BLOCK;
         }
         self.stage = Stage::Pages { reading: first..end, singly_until };
-        Some((offset, len))
+        Some(Span { offset, len })
     }
 
     /// The repair of a block of the label has been written.

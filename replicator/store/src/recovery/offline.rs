@@ -11,6 +11,7 @@ use crate::api::MetadataPart;
 use crate::error::OpenError;
 use crate::format::layout::{PhysicalExtent, ReplicaIndex, Version};
 use crate::format::lost::{MarkerSecret, is_lost};
+use crate::format::span::Span;
 use crate::format::superblock::Superblock;
 use crate::pool::ChecksumTable;
 use crate::state::{PoolState, ReplicaState};
@@ -213,7 +214,7 @@ impl<'a> OfflinePool<'a> {
                 let most = (image.size - offset).min(types::REGION);
                 if let Some(span) = self.state.span(image.index, image.version, offset, most) {
                     let chunk = self.chunk(offset, span);
-                    offset += span.1;
+                    offset += span.len;
                     return Some(chunk);
                 }
                 offset += self.state.gap(image.index, image.version, offset);
@@ -222,11 +223,12 @@ impl<'a> OfflinePool<'a> {
         })
     }
 
-    fn chunk(&mut self, offset: u64, (start, len): (u64, u64)) -> Chunk {
+    fn chunk(&mut self, offset: u64, span: Span) -> Chunk {
+        let Span { offset: start, len } = span;
         let Self { disk, state, secret, contested, checksums, .. } = self;
         let (mut data, unreadable) = disk::read_blocks(disk, start, len);
         let read_page = |at| disk::read(disk, at, BLOCK).ok().map(BufMut::freeze);
-        let checksums = checksums.look_up((start, len), Some(data.as_slice()), read_page);
+        let checksums = checksums.look_up(span, Some(data.as_slice()), read_page);
         let mut damaged = Vec::new();
         let mut unverified = 0;
         for (index, block) in (0..).zip(data.as_mut_slice().chunks_exact_mut(BLOCK as usize)) {

@@ -8,6 +8,7 @@ use super::op::{Check, OpKind, Scope};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::{Event, Output};
 use crate::format::layout::{Region, ReplicaIndex, Version};
+use crate::format::span::Span;
 use crate::pool::{DiskData, Pool};
 use crate::slab::Key;
 
@@ -32,18 +33,18 @@ pub(super) fn begin(
 
     let mut blocks = Vec::new();
     // Each read is an offset in the request, and a span of the pool.
-    let mut reads: Vec<(u64, (u64, u64))> = Vec::new();
+    let mut reads: Vec<(u64, Span)> = Vec::new();
     for (at, stored) in unshared(pool, caller.replica, version, base, scope) {
         blocks.resize((len / BLOCK) as usize, Block::Shared);
         let within = at - offset;
         match (stored, reads.last_mut()) {
             (None, _) => blocks[(within / BLOCK) as usize] = Block::Verified(Digest::ZEROS),
-            (Some(stored), Some((from, (start, len))))
+            (Some(stored), Some((from, Span { offset: start, len })))
                 if *from + *len == within && *start + *len == stored =>
             {
                 *len += BLOCK;
             }
-            (Some(stored), _) => reads.push((within, (stored, BLOCK))),
+            (Some(stored), _) => reads.push((within, Span::block(stored))),
         }
     }
 
@@ -67,7 +68,7 @@ fn unshared(
 ) -> Vec<(u64, Option<u64>)> {
     let versions = pool.state().versions(index);
     let layout = pool.state().layout();
-    let locate = |version, at| pool.span(index, version, at, BLOCK).map(|(stored, _)| stored);
+    let locate = |version, at| pool.span(index, version, at, BLOCK).map(|span| span.offset);
     let mut blocks = Vec::new();
     let mut at = offset;
     while at < offset + len {

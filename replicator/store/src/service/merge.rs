@@ -38,6 +38,7 @@ use crate::api::{Event, Output, PoolStats};
 use crate::format::layout::{FamilyIndex, LogicalExtent, MAX_SPARSE, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::{mark_lost, relocate};
 use crate::format::record::Change;
+use crate::format::span::Span;
 use crate::pool::{Demand, DiskData, FamilyExtent, Pool, RecordSeq};
 use crate::slab::Key;
 use crate::state::{Family, RedirectExtent};
@@ -368,9 +369,9 @@ impl Merges {
         };
         let Stage::Reading = merge.stage else { return };
         let layout = *pool.state().layout();
-        let (start, _) = match merge.direction {
-            Direction::Forward => layout.span(base),
-            Direction::Back => written_span(pool, &redirect),
+        let start = match merge.direction {
+            Direction::Forward => layout.span(base).offset,
+            Direction::Back => written_span(pool, &redirect).offset,
         };
         let mut damage = None;
         if let Some(bad) = source.unreadable.first()
@@ -477,11 +478,11 @@ fn fill(
 
 /// The pool offset and length of the part of a redirect extent from its first block to its last. It is one
 /// block long if a crash has left the extent without any.
-fn written_span(pool: &Pool, redirect: &RedirectExtent) -> (u64, u64) {
+fn written_span(pool: &Pool, redirect: &RedirectExtent) -> Span {
     let first = redirect.present.blocks().next().unwrap_or(0) as u64;
     let last = redirect.present.blocks().last().unwrap_or(0) as u64;
     let start = pool.state().layout().extent_offset(redirect.physical);
-    (start + first * BLOCK, (last + 1 - first) * BLOCK)
+    Span { offset: start + first * BLOCK, len: (last + 1 - first) * BLOCK }
 }
 
 /// Copies each run of the redirect extent's blocks into its `base`. `data` is its [`written_span`].
@@ -494,7 +495,7 @@ fn copy_back(
     out: &mut Vec<Output>,
 ) -> Stage {
     let layout = *pool.state().layout();
-    let (from, _) = written_span(pool, redirect);
+    let from = written_span(pool, redirect).offset;
     let (_, skipped) = layout.physical_at(from);
     let data = relocate(data, pool.secret(), from, layout.extent_offset(base) + skipped);
     write_runs(redirect.present.blocks(), |bytes| {

@@ -10,6 +10,7 @@ use super::gather::{Hashes, ReadData};
 use super::op::{Op, OpKind};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::{Event, Output};
+use crate::format::span::Span;
 use crate::pool::{Pool, ReadMode, Verdict};
 use crate::slab::Key;
 
@@ -38,7 +39,7 @@ pub(super) fn data(
         return Err(invalid("offset or length of a read"));
     }
     let data = match pool.span(index, version, offset, bytes) {
-        Some((_, have)) if have == bytes => ReadData::Whole(None),
+        Some(span) if span.len == bytes => ReadData::Whole(None),
         _ => ReadData::Assembled(BufMut::zeroed(len as usize)),
     };
     let key = sessions.begin(caller, OpKind::Read { offset, data });
@@ -51,7 +52,7 @@ pub(super) fn data(
         };
         sessions.submitted(key, 1);
         pool.read(key, done as u32, span, ReadMode::Serve { retries: MAX_READ_RETRIES }, out);
-        done += span.1;
+        done += span.len;
     }
     advance(pool, sessions, key, out);
     Ok(())
@@ -99,7 +100,7 @@ pub(super) fn advance(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &
 
 /// Returns the reads for the next allocated block of a hash request, each as an offset in the
 /// request and a span of the pool. Unallocated blocks before it are hashed as zeros.
-fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
+fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, Span)>> {
     if op.error().is_some() || op.io() >= HASH_READS {
         return None;
     }
@@ -121,7 +122,7 @@ fn next_block(pool: &Pool, op: &mut Op) -> Option<Vec<(u32, (u64, u64))>> {
             let from = *offset + u64::from(within);
             if let Some(span) = pool.span(index, version, from, rest) {
                 reads.push((within, span));
-                done += span.1;
+                done += span.len;
             } else {
                 let gap = state.gap(index, version, from).min(rest);
                 hashes.set_zeros(within, gap);

@@ -15,6 +15,7 @@ use super::op::{OpKind, Repair, Replacement};
 use super::sessions::{Caller, Sessions, invalid};
 use crate::api::Output;
 use crate::format::layout::ReplicaIndex;
+use crate::format::span::Span;
 use crate::pool::Pool;
 use crate::slab::Key;
 
@@ -26,7 +27,7 @@ fn locate(
     offset: u64,
 ) -> Option<u64> {
     let (version, _) = pool.state().replica(index)?.version(snapshot)?;
-    pool.span(index, version, offset, BLOCK).map(|(stored, _)| stored)
+    pool.span(index, version, offset, BLOCK).map(|span| span.offset)
 }
 
 pub(super) fn begin(
@@ -77,7 +78,7 @@ pub(super) fn start(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mu
         return sessions.finish(pool, key, Reply::Done, out);
     };
     sessions.submitted(key, 1);
-    pool.check(key, 0, (stored, BLOCK), EngineInstance::default(), false, out);
+    pool.check(key, 0, Span::block(stored), EngineInstance::default(), false, out);
 }
 
 /// Writes the block if what was `found` in it, with this `old` content, allows that.

@@ -103,11 +103,19 @@ pub(super) fn start(
     {
         gate = gate.max(intent_record);
     }
-    streams.follow(pool, index, (offset, end), stamp, missed);
+    streams.follow(pool, index, offset..end, stamp, missed);
     if !planted(Bug::IntentAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
-    if !prepare_extents(pool, sessions, merges, key, index, &[(offset, end)], out) {
+    if !prepare_extents(
+        pool,
+        sessions,
+        merges,
+        key,
+        index,
+        std::slice::from_ref(&(offset..end)),
+        out,
+    ) {
         return;
     }
     let writes = match &content {
@@ -147,7 +155,7 @@ pub(super) fn prepare_extents(
     let mut extents = Demand::default();
     let mut redirected = 0;
     let can_zero = pool.space().can_zero();
-    for &(from, to) in parts {
+    for &Range { start: from, end: to } in parts {
         if !pool.poll_confirmed(index, from..to, key) {
             // Merge this extent soon. A log-like writer that writes each block twice would
             // otherwise wait here for every block.
@@ -182,7 +190,7 @@ pub(super) fn prepare_extents(
         {
             return false;
         }
-        for &(from, to) in parts {
+        for &Range { start: from, end: to } in parts {
             merges.abort_discarded(pool, family, layout.logical_range(from, to));
             pool.allocate(index, layout.logical_range(from, to));
         }

@@ -2,6 +2,8 @@
 //! ones are overwritten with zeros. Unallocated ranges do not change, so they do not even need a
 //! write-intent record.
 
+use std::ops::Range;
+
 use types::{BLOCK, Buf};
 use wire::Reply;
 
@@ -50,15 +52,15 @@ pub(super) fn start(
     // The last extent may reach past the end of the volume. That part was never written.
     let whole_end = if end == size { u64::from(logical_range.end) } else { end / extent_size };
     let parts = if whole_first < whole_end {
-        [(offset, whole_first * extent_size), (whole_end * extent_size, end)]
+        [offset..whole_first * extent_size, whole_end * extent_size..end]
     } else {
         let middle = (whole_first * extent_size).clamp(offset, end);
-        [(offset, middle), (middle, end)]
+        [offset..middle, middle..end]
     };
     // Each part lies within one extent, and is handled as an ordinary write.
     let mut parts = parts.to_vec();
     let is_stored = |at| pool.state().span(index, None, at, BLOCK).is_some();
-    parts.retain(|&(from, to)| (from..to).step_by(BLOCK as usize).any(is_stored));
+    parts.retain(|part| part.clone().step_by(BLOCK as usize).any(is_stored));
     let shared = pool.state().versions(index).shared(whole_first as u32..whole_end as u32);
     if !write::may_remap(pool, sessions, key, shared + parts.len(), out)
         || !write::prepare_extents(pool, sessions, merges, key, index, &parts, out)
@@ -67,7 +69,7 @@ pub(super) fn start(
     }
     let unmapped = unmap(pool, index, whole_first as u32, whole_end as u32);
     let mut writes = 0;
-    for (from, to) in parts {
+    for Range { start: from, end: to } in parts {
         let zeros = Buf::zeroed((to - from) as usize);
         writes += pool.write(key, index, from, &zeros, &BlockCrcs::of(zeros.as_slice()), out);
     }

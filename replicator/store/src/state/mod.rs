@@ -33,6 +33,7 @@ use crate::format::layout::{
     ReplicaIndex, Version,
 };
 use crate::format::record::Change;
+use crate::format::span::Span;
 
 /// When a clone got its data: before its first epoch, but after the last closed era of an empty replica.
 const CLONED: EraStamp = EraStamp { epoch: Epoch(0), era: Era(1) };
@@ -263,7 +264,7 @@ impl PoolState {
         version: Option<Version>,
         offset: u64,
         len: u64,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<Span> {
         self.span_without(index, version, offset, len, |_| false)
     }
 
@@ -275,7 +276,7 @@ impl PoolState {
         offset: u64,
         len: u64,
         arriving: impl Fn(LogicalBlock) -> bool,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<Span> {
         let layout = &self.layout;
         let family = self.family(self.replica(index)?.family)?;
         let version = version.unwrap_or_else(|| family.head(index));
@@ -292,7 +293,7 @@ impl PoolState {
         {
             have += more;
         }
-        Some((start, have.min(len)))
+        Some(Span { offset: start, len: have.min(len) })
     }
 
     /// The number of redirect extents in all replicas.

@@ -32,6 +32,7 @@ use crate::format::crcs::BlockCrcs;
 use crate::format::known_damage::{self, KnownDamage};
 use crate::format::layout::{Layout, PhysicalExtent, ReplicaIndex};
 use crate::format::lost::{MarkerSecret, is_lost};
+use crate::format::span::Span;
 use crate::format::superblock::{Shutdown, Superblock};
 use crate::state::{PoolState, SparseArray};
 
@@ -87,7 +88,7 @@ pub(super) struct PageVersion {
     pub(super) second: u64,
 }
 
-/// The checksums of a pool. A *span* is a pool offset and a length, in bytes.
+/// The checksums of a pool.
 #[derive(Debug)]
 pub(crate) struct ChecksumTable {
     /// Used only for positions, which do not change when the pool grows.
@@ -175,7 +176,7 @@ impl ChecksumTable {
     /// known damage is recognised in those pages.
     pub(crate) fn look_up(
         &self,
-        span: (u64, u64),
+        span: Span,
         data: Option<&[u8]>,
         mut read: impl FnMut(u64) -> Option<Buf>,
     ) -> Vec<Option<u32>> {
@@ -223,7 +224,8 @@ impl ChecksumTable {
             PageRead::First => (0, 1),
             PageRead::Second(_) => (1, 1),
         };
-        ios.read(Io::PageRead { page, part }, (self.layout.page(page, copy), copies * BLOCK))
+        let span = Span { offset: self.layout.page(page, copy), len: copies * BLOCK };
+        ios.read(Io::PageRead { page, part }, span)
     }
 
     /// A read of a page ended, with `data` unless it failed. Returns the next read, or `None` if
@@ -285,24 +287,19 @@ impl ChecksumTable {
 /// Changes.
 impl ChecksumTable {
     /// A write to a span begins. Its blocks cannot be verified until [`Self::set`] is called.
-    pub(super) fn write_begins(&mut self, span: (u64, u64)) {
+    pub(super) fn write_begins(&mut self, span: Span) {
         for (number, words) in self.layout.words(span) {
             self.update(number, |page| page.set(words, || WRITING));
         }
     }
 
     /// The blocks of a span have a new content, with these words.
-    pub(super) fn set(
-        &mut self,
-        owner: Owner,
-        span: (u64, u64),
-        values: impl Iterator<Item = u32>,
-    ) {
+    pub(super) fn set(&mut self, owner: Owner, span: Span, values: impl Iterator<Item = u32>) {
         self.change(owner, span, values, true);
         // The new content may equal the damaged one, as zeros do, so its entry must not outlast the era.
-        while let Some(&offset) = self.damaged.range(span.0..span.0 + span.1).next() {
+        while let Some(&offset) = self.damaged.range(span.range()).next() {
             self.damaged.remove(&offset);
-            for (number, _) in self.layout.words((offset, BLOCK)) {
+            for (number, _) in self.layout.words(Span::block(offset)) {
                 self.write_out_soon(number);
             }
         }
@@ -314,7 +311,7 @@ impl ChecksumTable {
             return;
         }
         for run in blocks.chunk_by(|a, b| a.0 + BLOCK == b.0) {
-            let span = (run[0].0, run.len() as u64 * BLOCK);
+            let span = Span { offset: run[0].0, len: run.len() as u64 * BLOCK };
             self.change(Owner::Replica(owner), span, run.iter().map(|(_, crc)| known(*crc)), false);
         }
     }
@@ -325,14 +322,14 @@ impl ChecksumTable {
         &mut self,
         owner: ReplicaIndex,
         ticket: Ticket,
-        span: (u64, u64),
+        span: Span,
         blocks: &mut [Block],
     ) {
         if self.is_full() {
             return;
         }
         let mut learned = Vec::new();
-        let offsets = (span.0..).step_by(BLOCK as usize);
+        let offsets = (span.offset..).step_by(BLOCK as usize);
         for ((block, at), (word, overwritten)) in
             blocks.iter_mut().zip(offsets).zip(self.words(span, Some(ticket)))
         {
@@ -350,13 +347,13 @@ impl ChecksumTable {
     /// The block at this pool offset has been repaired. Reads in flight are not told, because old data that
     /// they return must fail.
     pub(super) fn repaired(&mut self, owner: ReplicaIndex, offset: u64, crc: u32) {
-        self.change(Owner::Replica(owner), (offset, BLOCK), std::iter::once(known(crc)), false);
+        self.change(Owner::Replica(owner), Span::block(offset), std::iter::once(known(crc)), false);
     }
 
     fn change(
         &mut self,
         owner: Owner,
-        span: (u64, u64),
+        span: Span,
         mut values: impl Iterator<Item = u32>,
         written: bool,
     ) {
@@ -388,7 +385,7 @@ impl ChecksumTable {
     /// The word that applies to the block at a pool offset, if its content has this CRC and its own word
     /// is unknown.
     fn recall(&self, offset: u64, crc: u32) -> u32 {
-        let listed = self.layout.words((offset, BLOCK)).find_map(|(number, words)| {
+        let listed = self.layout.words(Span::block(offset)).find_map(|(number, words)| {
             known_damage::expected(self.pages[&number].damage(self.first_spare()), words.start, crc)
         });
         listed.unwrap_or(UNKNOWN)
@@ -397,7 +394,7 @@ impl ChecksumTable {
     fn remember(&mut self, mismatches: &[Mismatch]) {
         let first_spare = self.first_spare();
         for &Mismatch { offset, word, crc } in mismatches {
-            for (number, words) in self.layout.words((offset, BLOCK)) {
+            for (number, words) in self.layout.words(Span::block(offset)) {
                 let damage = KnownDamage { index: words.start, expected: word, found: crc };
                 if self.update(number, |page| page.add_damage(damage, first_spare)) {
                     self.write_out_soon(number);
@@ -442,7 +439,7 @@ impl ChecksumTable {
     /// Loads the words of a span, and keeps them in memory until [`Self::read_ended`].
     pub(super) fn read_begins(
         &mut self,
-        span: (u64, u64),
+        span: Span,
         ios: &mut InFlight,
         out: &mut Vec<Output>,
     ) -> Ticket {
@@ -458,7 +455,7 @@ impl ChecksumTable {
     }
 
     /// A page that is still being loaded for the read of this span.
-    pub(super) fn awaited(&self, span: (u64, u64)) -> Option<u32> {
+    pub(super) fn awaited(&self, span: Span) -> Option<u32> {
         self.layout
             .words(span)
             .find_map(|(number, words)| (!self.pages[&number].has(&words)).then_some(number))
@@ -468,7 +465,7 @@ impl ChecksumTable {
     /// the read with `ticket`.
     pub(super) fn words(
         &self,
-        span: (u64, u64),
+        span: Span,
         ticket: Option<Ticket>,
     ) -> impl Iterator<Item = (u32, bool)> {
         self.layout.words(span).flat_map(move |(number, words)| {
@@ -491,7 +488,7 @@ impl ChecksumTable {
         let mut mismatches = Vec::new();
         let blocks = data.chunks_exact(BLOCK as usize).zip(crcs.at(offset));
         for ((block, (at, crc)), (word, overwritten)) in
-            blocks.zip(self.words((offset, crcs.bytes()), Some(ticket)))
+            blocks.zip(self.words(Span { offset, len: crcs.bytes() }, Some(ticket)))
         {
             let word = if word == UNKNOWN { self.recall(at, crc) } else { word };
             let raced = word == WRITING || overwritten && word != known(crc);
@@ -515,7 +512,7 @@ impl ChecksumTable {
     pub(super) fn inspect(
         &mut self,
         ticket: Ticket,
-        span: (u64, u64),
+        span: Span,
         data: Option<&[u8]>,
         key: EngineInstance,
     ) -> Vec<Block> {
@@ -528,7 +525,7 @@ impl ChecksumTable {
                 continue;
             };
             let bytes = &data[nth * BLOCK as usize..][..BLOCK as usize];
-            let offset = span.0 + nth as u64 * BLOCK;
+            let offset = span.offset + nth as u64 * BLOCK;
             let crc = crc32c(bytes);
             let word = if word == UNKNOWN { self.recall(offset, crc) } else { word };
             let hash =
@@ -550,7 +547,7 @@ impl ChecksumTable {
         blocks
     }
 
-    pub(super) fn read_ended(&mut self, ticket: Ticket, span: (u64, u64)) {
+    pub(super) fn read_ended(&mut self, ticket: Ticket, span: Span) {
         for (number, _) in self.layout.words(span) {
             self.update(number, |page| page.remove_reader(ticket));
         }

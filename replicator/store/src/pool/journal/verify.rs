@@ -55,11 +55,14 @@ impl JournalCheck {
             | Self::Parity { offset, .. } => Some(Span::block(offset)),
             Self::Log { of, next, end } => {
                 let offset = of.format.log(layout, of.area, next.0 - of.first.0);
-                (next < end).then(|| (offset, most.min((end.0 - next.0) * of.format.log_stride())))
+                (next < end).then(|| Span {
+                    offset,
+                    len: most.min((end.0 - next.0) * of.format.log_stride()),
+                })
             }
             Self::Body { area, expected, done, .. } => (done < expected.len).then(|| {
                 let (offset, contiguous) = layout.body(area, done);
-                (offset, most.min(contiguous).min(expected.len - done))
+                Span { offset, len: most.min(contiguous).min(expected.len - done) }
             }),
         }
     }

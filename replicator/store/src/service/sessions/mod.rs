@@ -25,6 +25,7 @@ mod repairs;
 
 use core::time::Duration;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use types::plant::{Bug, planted};
 use types::{EngineInstance, Epoch, Instant, LEASE};

@@ -1,7 +1,7 @@
 //! Generates direct I/O at a fixed queue depth. Holdfast's image does not include fio.
 
 use anyhow::{Context as _, Result, ensure};
-use hostio::{Fd, Op, Ring, Token};
+use hostio::{Fd, Op, Ring as _, Token, Uring};
 use std::io;
 use std::time::{Duration, Instant};
 use types::{BLOCK, Buf, BufMut, MAX_IO};
@@ -74,7 +74,7 @@ impl Disk {
     }
 
     fn drive(&self, work: Workload, mut places: impl Iterator<Item = u64>) -> Result<u64> {
-        let mut ring = Ring::new(2 * work.depth).context("io_uring")?;
+        let mut ring = Uring::new(2 * work.depth).context("io_uring")?;
         let mut count = 0;
         let mut completions = Vec::new();
         let expected = |within: u32| {

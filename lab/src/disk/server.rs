@@ -4,7 +4,7 @@ use super::model::Disk;
 use crate::clock;
 use anyhow::{Context as _, Result, bail};
 use frontend::{BlockDevice, Frontend as _, Fuse, Status};
-use hostio::{Fd, Ring, Waker};
+use hostio::{Fd, Ring as _, Uring, Waker};
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -56,7 +56,7 @@ fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
 /// # Errors
 /// If a backing file, a mount or the socket cannot be used.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let mut ring = Ring::new(RING_ENTRIES)?;
+    let mut ring = Uring::new(RING_ENTRIES)?;
     let mut media = Vec::new();
     let mut fronts = Vec::new();
     for (index, path) in (0u32..).zip(&arguments.media) {

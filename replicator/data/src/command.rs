@@ -364,7 +364,6 @@ pub enum Command {
         diversion: Diversion,
     },
     CompleteDiverted {
-        volume: VolumeId,
         id: types::IoId,
         result: types::BlockResult,
     },

@@ -62,9 +62,10 @@ struct Session {
     attachment: Attachment,
 }
 
-pub(crate) struct Context {
+/// The thread knows the type of its ring. Its parts get a reference to a `Context<dyn Ring>`, so that they
+/// need not be generic.
+pub(crate) struct Context<R: ?Sized = dyn Ring> {
     now: Instant,
-    ring: Ring,
     work: VecDeque<Work>,
     alarm: Alarm,
     sessions: BTreeMap<SessionId, Session>,
@@ -74,17 +75,18 @@ pub(crate) struct Context {
     /// Where this thread listens.
     address: SocketAddr,
     directory: Directory,
+    ring: R,
 }
 
-impl Context {
+impl<R: Ring> Context<R> {
     pub(crate) fn new(
-        ring: Ring,
+        ring: R,
         events: UnboundedSender<DataEvent>,
         address: SocketAddr,
         directory: Directory,
     ) -> Self {
         Self {
-            now: hostio::clock::boottime(),
+            now: ring.now(),
             ring,
             work: VecDeque::new(),
             alarm: Alarm::default(),
@@ -96,7 +98,9 @@ impl Context {
             directory,
         }
     }
+}
 
+impl<R: Ring + ?Sized> Context<R> {
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -116,7 +120,7 @@ impl Context {
     }
 
     pub(crate) fn update_clock(&mut self) {
-        self.now = hostio::clock::boottime();
+        self.now = self.ring.now();
     }
 
     /// Whether an application has recently waited for small I/O through this node.
@@ -131,12 +135,12 @@ impl Context {
         }
     }
 
-    pub(crate) fn ring(&mut self) -> &mut Ring {
+    pub(crate) fn ring(&mut self) -> &mut R {
         &mut self.ring
     }
 
     /// Borrows both at once: a front-end submits to the ring and queues requests in one call.
-    pub(crate) fn ring_and_work(&mut self) -> (&mut Ring, &mut VecDeque<Work>) {
+    pub(crate) fn ring_and_work(&mut self) -> (&mut R, &mut VecDeque<Work>) {
         (&mut self.ring, &mut self.work)
     }
 

@@ -8,7 +8,7 @@ use types::PoolId;
 
 /// The address of each pool's thread. Clones share their contents.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Directory(Arc<Mutex<BTreeMap<PoolId, SocketAddr>>>);
+pub struct Directory(Arc<Mutex<BTreeMap<PoolId, SocketAddr>>>);
 
 impl Directory {
     /// Records that the thread at `address` now serves `pool`, and no other.

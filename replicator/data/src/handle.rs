@@ -59,13 +59,12 @@ struct Threads {
 /// Answers the requests of a [`Diversion`], also after it has ended.
 #[derive(Debug)]
 pub struct Responder {
-    volume: VolumeId,
     thread: PoolThread,
 }
 
 impl Responder {
     pub fn complete(&self, id: types::IoId, result: types::BlockResult) {
-        self.thread.send(Command::CompleteDiverted { volume: self.volume, id, result });
+        self.thread.send(Command::CompleteDiverted { id, result });
     }
 }
 
@@ -87,12 +86,14 @@ pub fn start(
 }
 
 impl DataHandle {
-    /// A handle that starts no thread. The caller carries out the commands, each of which comes with
-    /// the address of the thread that it is for. Engines and seals use the thread at `first`.
+    /// A handle that starts no thread. The caller runs a [`crate::Thread`] with `directory` for each address
+    /// that a command comes with. The first thread listens on `first`.
     #[must_use]
-    pub fn simulated(first: SocketAddr) -> (Self, mpsc::Receiver<(SocketAddr, Command)>) {
+    pub fn simulated(
+        first: SocketAddr,
+        directory: Directory,
+    ) -> (Self, mpsc::Receiver<(SocketAddr, Command)>) {
         let (queue, commands) = mpsc::channel();
-        let directory = Directory::default();
         let first = PoolThread::simulated(first, &directory, &queue);
         (Self::new(Backend::Simulated(queue), directory, first), commands)
     }
@@ -237,7 +238,7 @@ impl DataHandle {
         self.lock().diverted.insert(volume);
         let thread = self.home(volume);
         thread.send(Command::Divert { volume, diversion });
-        Responder { volume, thread }
+        Responder { thread }
     }
 
     /// Sends new requests to the volume's engine. Without one, the front-ends must be detached first.

@@ -13,6 +13,7 @@
 //! ```
 //!
 //! `thread` holds the event loop and only routes between the parts, each of which owns its state.
+//! It takes its I/O and its clock as a [`hostio::Ring`], so the simulator runs all of this crate but TLS.
 //! A panic fails only the pool, volume or connection whose code was running (`thread/part.rs`).
 //!
 //! | module | state |
@@ -38,6 +39,7 @@ mod link;
 mod local_store;
 mod meter;
 mod net;
+mod observer;
 mod owner;
 #[cfg(test)]
 mod planted;
@@ -53,13 +55,17 @@ pub use boot_file::BootFile;
 pub use command::{
     Answer, Command, DataError, DataEvent, Diversion, EngineSpec, SnapshotJob, Victim,
 };
+pub use directory::Directory;
 pub use grants::{Grants, Verdict};
 pub use handle::{DataHandle, Responder, start};
 pub use meter::{Counts, IoStatistics, LATENCY_BOUNDS, Statistics};
+pub use observer::Observer;
 pub use pool::{
-    DataConfig, Disk, OpenPool, PoolError, existing_pool, init_pool, listen, open_read_only,
-    pool_id, retry_while_in_use, wipe_pool,
+    DataConfig, Disk, OpenPool, PoolDevice, PoolError, existing_pool, init_pool, listen,
+    open_read_only, pool_id, retry_while_in_use, wipe_pool,
 };
 pub use pool_thread::PoolThread;
+pub use thread::{Endpoints, Thread};
 pub use trend::Latency;
+pub use volumes::{DeviceInfo, Volumes};
 pub use write_back_log::WriteBackLog;

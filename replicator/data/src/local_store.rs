@@ -13,6 +13,7 @@ use nix::libc::{EIO, EOPNOTSUPP};
 use std::collections::BTreeMap;
 use store::{Admin, Event, Input, IoId, IoResult, Output, SessionId, Store};
 use tracing::warn;
+use types::plant::{Bug, planted};
 use types::{BufMut, Instant, PoolId};
 use wire::{Hello, Reply, WireError};
 
@@ -116,7 +117,7 @@ impl LocalStore {
         let pool = self.pool.take().or_else(|| self.next.take())?;
         // This comes before anything else, so that a daemon that is killed now does not pass for one
         // that has kept its unflushed writes (R9).
-        pool.boot_file.remove();
+        pool.device.forget_boot();
         for answer in std::mem::take(&mut self.admin_answers).into_values() {
             let _ = answer.send(Err(DataError::PoolClosed));
         }
@@ -148,24 +149,25 @@ impl LocalStore {
             }
             Output::CloseSession { session } => return Some(SessionOutput::Closed(session)),
             Output::Read { id, offset, len } => {
-                let fd = self.pool.as_ref()?.file.fd();
+                let fd = self.pool.as_ref()?.device.fd();
                 let buf = BufMut::with_len(len as usize);
                 self.submit(cx, id, Operation::Read(len.into()), Op::ReadAt { fd, offset, buf });
             }
             Output::Write { id, offset, data, durable } => {
-                let fd = self.pool.as_ref()?.file.fd();
+                let fd = self.pool.as_ref()?.device.fd();
                 let write = Operation::Write(data.len() as u64);
-                self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync: durable });
+                let dsync = durable && !planted(Bug::DropDsync);
+                self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync });
             }
             Output::Sync { id } => {
-                let fd = self.pool.as_ref()?.file.fd();
+                let fd = self.pool.as_ref()?.device.fd();
                 self.submit(cx, id, Operation::Flush, Op::Sync { fd });
             }
-            Output::Zero { id, .. } if !self.pool.as_ref()?.file.may_zero_range() => {
+            Output::Zero { id, .. } if !self.pool.as_ref()?.device.may_zero_range() => {
                 cx.queue(Work::Store(Input::Io { id, result: IoResult::Done(Err(EOPNOTSUPP)) }));
             }
             Output::Zero { id, offset, len } => {
-                let fd = self.pool.as_ref()?.file.fd();
+                let fd = self.pool.as_ref()?.device.fd();
                 self.submit(cx, id, Operation::Discard(len), Op::Zero { fd, offset, len });
             }
             Output::AdminDone { op, result } => {

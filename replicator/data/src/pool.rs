@@ -3,9 +3,10 @@
 use super::boot_file::BootFile;
 use super::grants::Grants;
 use credentials::Credentials;
-use hostio::HostError;
 use hostio::pool::{PoolFile, SizeGauge};
 use hostio::watchdog::Watchdog;
+use hostio::{Fd, HostError};
+use std::fmt::Debug;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
@@ -262,17 +263,52 @@ fn recover(
     Ok((file, Box::new(store)))
 }
 
+/// What a store is on.
+pub trait PoolDevice: Debug + Send {
+    /// The descriptor for disk operations. It holds the lock on the pool (R12).
+    fn fd(&self) -> Fd;
+
+    /// Whether [`hostio::Op::Zero`] may be tried.
+    fn may_zero_range(&self) -> bool;
+
+    /// Records that unflushed writes may be lost, so that the pool next opens as after a reboot (R9).
+    fn forget_boot(&self);
+}
+
+#[derive(Debug)]
+struct HostDevice {
+    file: PoolFile,
+    boot_file: BootFile,
+}
+
+impl PoolDevice for HostDevice {
+    fn fd(&self) -> Fd {
+        self.file.fd()
+    }
+
+    fn may_zero_range(&self) -> bool {
+        self.file.may_zero_range()
+    }
+
+    fn forget_boot(&self) {
+        self.boot_file.remove();
+    }
+}
+
 /// A locked and recovered pool, ready for the data thread.
 #[derive(Debug)]
 pub struct OpenPool {
-    /// Holds the lock on the pool (R12).
-    pub(crate) file: PoolFile,
+    pub(crate) device: Box<dyn PoolDevice>,
     pub(crate) store: Box<store::Store>,
-    pub(crate) boot_file: BootFile,
     pub(crate) id: PoolId,
 }
 
 impl OpenPool {
+    /// `store` must have been recovered from `device`.
+    pub fn new(device: impl PoolDevice + 'static, store: Box<store::Store>) -> Self {
+        Self { device: Box::new(device), id: store.stats().pool, store }
+    }
+
     /// Opens and recovers the pool at `path` under the boot id `boot`. Blocks.
     ///
     /// # Errors
@@ -294,12 +330,12 @@ impl OpenPool {
             // A disk that failed or was unplugged may have lost its cache.
             Err(_) => boot_file.remove(),
         }
-        opened.map(|(file, store)| Self { id: store.stats().pool, file, store, boot_file })
+        opened.map(|(file, store)| Self::new(HostDevice { file, boot_file }, store))
     }
 
     #[must_use]
     pub fn gauge(&self) -> SizeGauge {
-        self.file.gauge()
+        SizeGauge::of(&self.device.fd())
     }
 
     #[must_use]

@@ -4,7 +4,7 @@ use super::command::{Answer, Command, DataError, DataEvent};
 use super::directory::Directory;
 use super::meter::Statistics;
 use super::pool::{DataConfig, OpenPool, PoolError};
-use super::thread;
+use super::thread::{self, Endpoints};
 use hostio::Waker;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
@@ -61,10 +61,13 @@ impl PoolThread {
         let address = listener.local_addr().map_err(PoolError::setup("data thread"))?;
         let (commands, inbox) = mpsc::channel();
         let (ready, started) = mpsc::sync_channel(1);
-        let shared = directory.clone();
+        let listener =
+            hostio::net::into_ring(listener.into()).map_err(PoolError::setup("data listener"))?;
+        let endpoints =
+            Endpoints { listener, address, directory: directory.clone(), commands: inbox, events };
         let join = std::thread::Builder::new()
             .name("data".into())
-            .spawn(move || thread::main(config, listener, shared, inbox, events, &ready))
+            .spawn(move || thread::main(config, endpoints, &ready))
             .map_err(PoolError::setup("data thread"))?;
         let waker = WakeOnDrop(started.recv().map_err(|_| PoolError::Ended)??);
         let inbox = Inbox::Thread { commands, waker };

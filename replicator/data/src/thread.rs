@@ -1,50 +1,58 @@
-//! The event loop of the data thread. It routes commands, completions, queued work and timers to
-//! the parts, which own all state.
+//! One turn of the data thread. It routes completions, commands, queued work and timers to the parts,
+//! which own all state.
 //!
-//! One iteration takes the control plane's commands, runs the state machines until the work queue
-//! is empty, fires due timers, sends queued frames, lets the store write its journal, and then waits
-//! for the ring. The drawback of a single thread is that a slow step delays every volume of the
-//! pool, so no step may block.
+//! The daemon and the simulator run the same turns, and differ only in their ring and in how they wait
+//! between two turns (`thread/uring.rs`). The drawback of a single thread is that a slow step delays
+//! every volume of the pool, so no step may block.
 
+mod commands;
 mod part;
 #[cfg(test)]
 mod tests;
+mod uring;
+
+pub(crate) use uring::main;
 
 use crate::command::{Command, DataEvent, Victim};
 use crate::context::{Context, SessionClient, Work};
 use crate::directory::Directory;
 use crate::frontends::Frontends;
-use crate::linger::{self, Linger};
+use crate::linger::Linger;
 use crate::local_store::{LocalStore, SessionOutput};
-use crate::meter::Statistics;
 use crate::net::{self, Access, Connections, SealOutcome};
+use crate::observer::Observer;
 use crate::owner::Owner;
-use crate::pool::{DataConfig, PoolError};
+use crate::pool::DataConfig;
 use crate::sealers::Sealers;
-use crate::volumes::{Stopped, Volume, Volumes};
+use crate::volumes::{Stopped, Volumes};
 use flow::{Budgets, Class, PoolScheduler, Submission};
-use hostio::watchdog::{OnHang, Pulse};
-use hostio::{Completion, Ring, Waker};
+use hostio::{Completion, Fd, Ring};
 use part::Part;
-use std::net::TcpListener;
-use std::os::fd::OwnedFd;
-use std::sync::mpsc::{Receiver, SyncSender, TryRecvError};
-use std::time::Duration;
+use std::net::SocketAddr;
+use std::ops::ControlFlow;
+use std::sync::mpsc::Receiver;
 use store::SessionId;
 use tokio::sync::mpsc::UnboundedSender;
-use tracing::{error, warn};
+use tracing::error;
+use types::plant::{Bug, planted};
 use types::{Instant, Panic, PoolId, VolumeId, catch_panic};
 use wire::Reply;
 
-const RING_ENTRIES: u32 = 1024;
-/// An idle thread wakes up this often to show the watchdog that it is alive.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// A free buffer goes back to the kernel after one or two of these intervals.
-const BUFFER_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// What connects a thread with the other nodes, and with the rest of its own.
+#[derive(Debug)]
+pub struct Endpoints {
+    /// A socket in blocking mode that listens on `address`.
+    pub listener: Fd,
+    pub address: SocketAddr,
+    pub directory: Directory,
+    pub commands: Receiver<Command>,
+    pub events: UnboundedSender<DataEvent>,
+}
 
-struct Thread {
+/// The state of one data thread, which does its I/O through `R`.
+pub struct Thread<R> {
     /// Declared first, so that the ring is dropped before `store` releases the pool's lock (R12).
-    cx: Context,
+    cx: Context<R>,
     store: LocalStore,
     scheduler: PoolScheduler,
     net: Connections,
@@ -52,84 +60,66 @@ struct Thread {
     frontends: Frontends,
     sealers: Sealers,
     linger: Linger,
-    buffers_released: Instant,
     // These buffers are reused, so that steady I/O does not allocate.
     store_outputs: Vec<store::Output>,
     engine_outputs: Vec<engine::Output>,
     net_events: Vec<net::Event>,
     commands: Receiver<Command>,
-    pulse: Pulse,
 }
 
-/// The body of the data thread. It reports the result of its start-up to `ready`.
-pub(crate) fn main(
-    config: DataConfig,
-    listener: TcpListener,
-    directory: Directory,
-    commands: Receiver<Command>,
-    events: UnboundedSender<DataEvent>,
-    ready: &SyncSender<Result<Waker, PoolError>>,
-) {
-    match Thread::new(config, listener, directory, commands, events) {
-        Ok(mut thread) => {
-            if ready.send(Ok(thread.cx.ring().waker())).is_ok()
-                && let Err(panic) = catch_panic(|| thread.run())
-            {
-                thread.cx.report(DataEvent::Panicked(panic.clone()));
-                // The thread's owner learns from the join that it did not exit cleanly.
-                std::panic::resume_unwind(Box::new(panic));
-            }
-        }
-        Err(error) => {
-            let _ = ready.send(Err(error));
-        }
-    }
-}
-
-impl Thread {
-    fn new(
-        config: DataConfig,
-        listener: TcpListener,
-        directory: Directory,
-        commands: Receiver<Command>,
-        events: UnboundedSender<DataEvent>,
-    ) -> Result<Self, PoolError> {
-        if let Some(cpu) = config.cpu
-            && let Err(error) = hostio::process::pin_to_cpu(cpu)
-        {
-            warn!(cpu, %error, "cannot pin the data thread to a CPU");
-        }
-        types::set_buffer_budget(config.buffers as usize);
+impl<R: Ring + Observer + 'static> Thread<R> {
+    /// A thread without a pool. It does nothing before its first [`Self::turn`].
+    pub fn new(config: DataConfig, ring: R, endpoints: Endpoints) -> Self {
+        let Endpoints { listener, address, directory, commands, events } = endpoints;
         let budgets = Budgets::of(config.buffers);
-        let ring = Ring::new(RING_ENTRIES).map_err(PoolError::setup("io_uring"))?;
-        let address = listener.local_addr().map_err(PoolError::setup("data listener"))?;
-        let listener = hostio::net::into_ring(OwnedFd::from(listener))
-            .map_err(PoolError::setup("data listener"))?;
-        let cx = Context::new(ring, events, address, directory);
         let access = Access::new(config.credentials, config.grants);
-        let net = Connections::new(config.node, listener, access, budgets.peers);
-        Ok(Self {
-            cx,
+        Self {
+            cx: Context::new(ring, events, address, directory),
             store: LocalStore::default(),
             scheduler: PoolScheduler::default(),
-            net,
+            net: Connections::new(config.node, listener, access, budgets.peers),
             volumes: Volumes::new(config.scrub, budgets),
             frontends: Frontends::new(),
             sealers: Sealers::default(),
             linger: Linger::default(),
-            buffers_released: Instant(0),
             store_outputs: Vec::new(),
             engine_outputs: Vec::new(),
             net_events: Vec::new(),
             commands,
-            pulse: config.watchdog.watch("data", OnHang::Exit),
-        })
+        }
     }
 
-    fn run(&mut self) {
-        let mut completions: Vec<Completion> = Vec::new();
-        self.pulse.here();
-        while self.take_commands() {
+    pub fn ring(&mut self) -> &mut R {
+        self.cx.ring()
+    }
+
+    /// The store, unless the pool is closed.
+    pub fn store(&self) -> Option<&store::Store> {
+        self.store.open().ok()
+    }
+
+    pub fn volumes(&self) -> &Volumes {
+        &self.volumes
+    }
+
+    /// Handles `completions`, the waiting commands and the timers that are due, until nothing is left to
+    /// do. The next turn must follow a completion, a command or [`Self::deadline`]. Breaks if the thread
+    /// must exit.
+    pub fn turn(&mut self, completions: &mut Vec<Completion>) -> ControlFlow<()> {
+        let keeps_time = planted(Bug::StaleClock) && !completions.is_empty();
+        if !keeps_time {
+            self.cx.update_clock();
+        }
+        for completion in completions.drain(..) {
+            self.route_completion(completion);
+        }
+        // FUSE requests are read from the kernel while completions are routed. A read must not
+        // be checked against the lease at a time before the read arrived (R8).
+        if !keeps_time {
+            self.cx.update_clock();
+        }
+        loop {
+            self.take_commands()?;
             self.disconnect_removed_nodes();
             // Inputs go before timers, so that no timeout fires for a reply that has arrived.
             self.process_work();
@@ -137,39 +127,20 @@ impl Thread {
             self.process_work();
             self.flush();
             // Flushing may have closed a connection, and so have queued work.
-            if self.cx.has_work() {
-                continue;
+            if !self.cx.has_work() {
+                break;
             }
-            self.run_as(Part::Store, |thread| {
-                thread.store.persist(&mut thread.store_outputs);
-                thread.route_store_outputs();
-            });
-            let waited = self.wait(&mut completions);
-            self.pulse.beat();
-            if let Err(error) = waited {
-                // Without its ring the thread can neither serve nor fail I/O. The process aborts,
-                // and other nodes take over.
-                error!(%error, "io_uring failed");
-                std::process::abort();
-            }
-            self.cx.update_clock();
-            for completion in completions.drain(..) {
-                self.route_completion(completion);
-            }
-            // FUSE requests are read from the kernel while completions are routed. A read must not
-            // be checked against the lease at a time before the read arrived (R8).
-            self.cx.update_clock();
         }
+        self.run_as(Part::Store, |thread| {
+            thread.store.persist(&mut thread.store_outputs);
+            thread.route_store_outputs();
+        });
+        debug_assert!(!self.cx.has_work(), "work is queued at the end of a turn");
+        ControlFlow::Continue(())
     }
 
-    /// Waits for completions, a command or the next deadline. It may return early with nothing.
-    fn wait(&mut self, completions: &mut Vec<Completion>) -> std::io::Result<()> {
-        if self.linger.begins(self.store.is_busy()) {
-            // The thread must not sleep after spinning, which may consume a command's wake-up.
-            self.cx.ring().spin(linger::SPIN_TIME, completions)?;
-            self.linger.ended(!completions.is_empty());
-            return Ok(());
-        }
+    /// When the next turn is due, if nothing happens until then.
+    pub fn deadline(&mut self) -> Option<Instant> {
         let alarm = self.cx.alarm().deadline();
         debug_assert!(self.alarm_deadline().is_none_or(|at| alarm.is_some_and(|by| by <= at)));
         let deadlines = [
@@ -180,11 +151,7 @@ impl Thread {
             self.sealers.deadline(),
             alarm,
         ];
-        let timeout = match deadlines.into_iter().flatten().min() {
-            Some(at) => at.since(self.cx.now()).min(HEARTBEAT_INTERVAL),
-            None => HEARTBEAT_INTERVAL,
-        };
-        self.cx.ring().wait(Some(timeout), completions)
+        deadlines.into_iter().flatten().min()
     }
 
     fn route_completion(&mut self, completion: Completion) {
@@ -244,6 +211,7 @@ impl Thread {
     fn step_store(&mut self, input: store::Input) {
         #[cfg(test)]
         crate::planted::in_store(&input);
+        self.cx.ring().store_input(&input);
         self.store.step(self.cx.now(), input, &mut self.store_outputs);
         self.route_store_outputs();
     }
@@ -259,6 +227,7 @@ impl Thread {
 
     fn route_store_outputs(&mut self) {
         let mut outputs = std::mem::take(&mut self.store_outputs);
+        self.cx.ring().store_outputs(&outputs);
         for output in outputs.drain(..) {
             match self.store.perform(&mut self.cx, output) {
                 Some(SessionOutput::Reply { session, seq, reply }) => {
@@ -303,7 +272,9 @@ impl Thread {
 
     fn step_engine(&mut self, id: VolumeId, input: engine::Input) {
         let mut outputs = std::mem::take(&mut self.engine_outputs);
+        self.cx.ring().engine_input(id, &input);
         self.volumes.step(&mut self.cx, id, input, &mut outputs);
+        self.cx.ring().engine_outputs(id, &outputs, &self.volumes);
         self.route_engine_outputs(id, &mut outputs);
         self.engine_outputs = outputs;
     }
@@ -373,10 +344,6 @@ impl Thread {
         let now = self.cx.now();
         let cx = &mut self.cx;
         self.store.tick(cx);
-        if now.since(self.buffers_released) >= BUFFER_RELEASE_INTERVAL {
-            self.buffers_released = now;
-            types::release_idle_buffers();
-        }
         self.net.retry_accept(cx);
         self.sealers.tick(cx, &mut self.net);
         if cx.alarm().take(now) {
@@ -407,6 +374,7 @@ impl Thread {
     #[cold]
     fn fail(&mut self, part: Part, panic: &Panic) {
         error!(?part, %panic, "caught a panic on a data thread");
+        self.cx.ring().panicked(panic);
         let victim = match part {
             Part::Store => self.fail_store(),
             Part::Session(session) => {
@@ -442,159 +410,5 @@ impl Thread {
         self.volumes.replace_panicked(&mut self.cx, volume, &panic.to_string(), &mut outputs);
         self.route_engine_outputs(volume, &mut outputs);
         Victim::Volume(volume)
-    }
-
-    // ---- commands ----------------------------------------------------------------------------
-
-    /// Routes all waiting commands. Returns false if the thread must exit.
-    fn take_commands(&mut self) -> bool {
-        loop {
-            match self.commands.try_recv() {
-                Ok(Command::Shutdown) | Err(TryRecvError::Disconnected) => return false,
-                Ok(command) => match Part::called_by(&command) {
-                    Some(part) => self.run_as(part, |thread| thread.route_command(command)),
-                    None => self.route_command(command),
-                },
-                Err(TryRecvError::Empty) => return true,
-            }
-        }
-    }
-
-    fn statistics(&mut self) -> Statistics {
-        let now = self.cx.now();
-        let mut volumes = Vec::new();
-        for id in self.volumes.ids() {
-            self.run_as(Part::Engine(id), |thread| {
-                volumes.extend(thread.volumes.get(id).map(|volume| volume.statistics(now)));
-            });
-        }
-        let closed = store::PoolStats { failed: true, ..Default::default() };
-        Statistics {
-            pool: self.store.open().map_or(closed, store::Store::stats),
-            disk: self.store.disk_statistics(now),
-            checksum_errors: self.store.checksum_errors(),
-            volumes,
-            connections: self.net.statistics(),
-        }
-    }
-
-    /// Sending an answer fails only if the caller has stopped waiting, so that result is ignored.
-    fn route_command(&mut self, command: Command) {
-        let Self { cx, store, net, volumes, frontends, sealers, .. } = self;
-        cx.alarm().trigger();
-        match command {
-            Command::Admin { admin, answer } => store.admin(cx, admin, answer),
-            Command::ServePool { pool } => {
-                store.serve(cx, pool);
-                net.listen(cx);
-            }
-            Command::Listen => net.listen(cx),
-            Command::ClosePool { answer } => {
-                self.close_pool();
-                let _ = answer.send(Ok(()));
-            }
-            Command::Suspects { answer } => {
-                let _ = answer.send(store.open().map(store::Store::suspects));
-            }
-            Command::Unverified { answer } => {
-                let _ = answer.send(store.open().map(store::Store::unverified));
-            }
-            Command::Replicas { answer } => {
-                let _ = answer.send(store.open().map(store::Store::replicas));
-            }
-            Command::ReplicasAmong { ids, answer } => {
-                let _ = answer.send(store.open().map(|store| store.replicas_among(&ids)));
-            }
-            Command::Catalog { answer } => {
-                let _ = answer.send(store.open().map(|store| store.catalog().to_vec()));
-            }
-            Command::Pool { answer } => {
-                let _ = answer.send(store.open().map(store::Store::stats));
-            }
-            Command::Statistics { answer } => {
-                let _ = answer.send(Ok(self.statistics()));
-            }
-            Command::Seal { hello, address, answer } => {
-                sealers.start(cx, net, hello, address, answer);
-            }
-            Command::StartEngine { spec, key, answer } => {
-                volumes.start(cx, *spec, key.as_ref(), answer);
-            }
-            Command::Activate { volume, view, answer } => {
-                let _ = answer.send(volumes.notify(cx, volume, engine::Input::Activated(view)));
-            }
-            Command::SetMembers { volume, members } => {
-                let _ = volumes.notify(cx, volume, engine::Input::Members(members));
-            }
-            Command::SetLimits { volume, limits } => volumes.set_limits(cx, volume, limits),
-            Command::Resize { volume, size, answer } => {
-                frontends.resize(volume, size);
-                let _ = answer.send(volumes.resize(cx, volume, size));
-            }
-            Command::StopEngine { volume, answer } => volumes.stop(cx, volume, answer),
-            Command::FailEngine { volume } => {
-                volumes.lift_limits(cx, volume);
-                let _ = volumes.notify(cx, volume, engine::Input::Fenced);
-            }
-            Command::AttachFuse { volume, fd, name, answer } => {
-                let _ = answer.send(frontends.attach_fuse(cx, volumes, volume, fd, &name));
-            }
-            Command::AttachNbd { volume, listener, answer } => {
-                let _ = answer.send(frontends.attach_nbd_listener(cx, volumes, volume, listener));
-            }
-            Command::AttachKernelNbd { volume, socket, answer } => {
-                let _ = answer.send(frontends.attach_kernel_nbd(cx, volumes, volume, socket));
-            }
-            Command::AttachUblk { volume, queue, answer } => {
-                let _ = answer.send(frontends.attach_ublk(cx, volumes, volume, queue));
-            }
-            Command::ExpectEnd { volume, answer } => {
-                frontends.expect_end(volume);
-                let _ = answer.send(Ok(()));
-            }
-            Command::LogWriteBack { volume, log, answer } => {
-                let _ = answer.send(volumes.log_write_back(volume, log));
-            }
-            Command::DetachFrontends { volume, answer } => {
-                frontends.detach(cx, volumes, volume, answer);
-            }
-            Command::Status { volume, answer } => {
-                let _ = answer.send(volumes.get(volume).map(Volume::status));
-            }
-            Command::Compare { volume, bytes, answer } => {
-                volumes.compare(cx, volume, bytes, answer)
-            }
-            Command::Lost { volume, offset, action, answer } => {
-                volumes.lost(cx, volume, offset, action, answer)
-            }
-            Command::Snapshot { volume, job, answer } => volumes.snapshot(cx, volume, job, answer),
-            Command::Notify { volume, input, answer } => {
-                let _ = answer.send(volumes.notify(cx, volume, input));
-            }
-            Command::Revert { volume, snapshot, answer } => {
-                volumes.revert(cx, volume, snapshot, answer);
-            }
-            Command::Io { volume, op, answer } => volumes.io(cx, volume, op, answer),
-            Command::Divert { volume, diversion } => volumes.divert(volume, diversion),
-            Command::CompleteDiverted { id, result, .. } => cx.queue(Work::Frontend(id, result)),
-            Command::EndDiversion { volume } => {
-                volumes.end_diversion(volume);
-                match volumes.device_info(volume) {
-                    Ok(info) => frontends.set_epoch(volume, info.epoch),
-                    Err(_) => frontends.engine_stopped(cx, volume),
-                }
-            }
-            Command::DeviceSize { volume, answer } => {
-                let _ = answer.send(volumes.device_info(volume).map(|info| info.size));
-            }
-            Command::IsrChanged { volume, ticket, result } => {
-                let input = engine::Input::IsrAnswer { ticket, answer: result };
-                let _ = volumes.notify(cx, volume, input);
-            }
-            Command::ApplyVerdict { connection, hello, verdict } => {
-                net.apply_verdict(cx, connection, hello, verdict);
-            }
-            Command::Shutdown => {}
-        }
     }
 }

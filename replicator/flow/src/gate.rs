@@ -8,6 +8,7 @@ use crate::queue::{Class, FairQueue, Lane};
 use core::time::Duration;
 use std::collections::BTreeMap;
 use types::Instant;
+use types::plant::{Bug, planted};
 use wire::Request;
 
 /// The longest request in the small lane, in bytes.
@@ -116,6 +117,9 @@ impl Link {
             Request::Ping { .. } => return free(Class::Urgent, Kind::Other),
             Request::Flush => {
                 self.unflushed = 0;
+                return free(Class::Immediate, Kind::Flush);
+            }
+            Request::OrderedFlush if planted(Bug::UnorderedFlush) => {
                 return free(Class::Immediate, Kind::Flush);
             }
             // It covers acknowledged writes (R29), and those are never background work. A commit

@@ -12,6 +12,7 @@ use core::ops::Range;
 use core::time::Duration;
 use std::collections::VecDeque;
 use types::Instant;
+use types::plant::{Bug, planted};
 
 /// The small lane may always have this many bytes in flight.
 const MIN_SMALL_WINDOW: u64 = 64 << 10;
@@ -197,7 +198,9 @@ impl<T: Clone> Path<T> {
     pub fn remove(&mut self, link: u64) {
         self.queue.remove(link);
         for marker in self.markers.iter().filter(|marker| marker.link == link) {
-            self.loads[usize::from(marker.small)].marked -= marker.bytes;
+            if !planted(Bug::KeepClosedMarkers) {
+                self.loads[usize::from(marker.small)].marked -= marker.bytes;
+            }
         }
         self.markers.retain(|marker| marker.link != link);
         self.overdue.retain(|marker| marker.link != link);

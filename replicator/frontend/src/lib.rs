@@ -54,25 +54,25 @@ pub enum Status {
 /// requests carry it in the upper 32 bits of their [`IoId`] ([`owner_of`]).
 pub trait Frontend {
     /// Submits the first operations to `ring`.
-    fn start(&mut self, ring: &mut Ring);
+    fn start(&mut self, ring: &mut dyn Ring);
 
     /// Handles a completion whose token has this front-end's owner.
     fn on_completion(
         &mut self,
         completion: Completion,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         device: &mut dyn BlockDevice,
     ) -> Status;
 
     /// Handles the result of a block request that this front-end submitted.
-    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status;
+    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut dyn Ring) -> Status;
 
     /// Announces the volume's new size in bytes; never smaller than before (R25).
     fn resize(&mut self, size: u64);
 
     /// Stops accepting requests. A later call returns [`Status::Closed`] once all in-flight
     /// requests have completed.
-    fn stop(&mut self, ring: &mut Ring);
+    fn stop(&mut self, ring: &mut dyn Ring);
 
     /// The number of requests accepted and not yet answered.
     fn in_flight(&self) -> usize;
@@ -88,7 +88,7 @@ pub trait Frontend {
     }
 
     /// Handles timeouts. Call it at or after [`Frontend::deadline`].
-    fn tick(&mut self, now: Instant, ring: &mut Ring) {
+    fn tick(&mut self, now: Instant, ring: &mut dyn Ring) {
         let _ = (now, ring);
     }
 }

@@ -53,7 +53,7 @@ impl Ublk {
         }
     }
 
-    fn take(&mut self, tag: u16, ring: &mut Ring, device: &mut dyn BlockDevice) {
+    fn take(&mut self, tag: u16, ring: &mut dyn Ring, device: &mut dyn BlockDevice) {
         let request = self.queue.request(tag);
         match block_op(request, device.size(), |payload| self.queue.copy_out(tag, payload)) {
             Ok(op) => {
@@ -64,7 +64,7 @@ impl Ublk {
         }
     }
 
-    fn answer(&self, tag: u16, result: Result<u32, i32>, ring: &mut Ring) {
+    fn answer(&self, tag: u16, result: Result<u32, i32>, ring: &mut dyn Ring) {
         ring.submit(self.token(tag.into()), self.queue.commit_and_fetch(tag, result));
     }
 
@@ -108,7 +108,7 @@ fn block_op(
 }
 
 impl Frontend for Ublk {
-    fn start(&mut self, ring: &mut Ring) {
+    fn start(&mut self, ring: &mut dyn Ring) {
         for tag in 0..self.tags {
             ring.submit(self.token(tag.into()), self.queue.fetch(tag));
         }
@@ -117,7 +117,7 @@ impl Frontend for Ublk {
     fn on_completion(
         &mut self,
         completion: Completion,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         device: &mut dyn BlockDevice,
     ) -> Status {
         let tag = completion.token.op as u16;
@@ -144,7 +144,7 @@ impl Frontend for Ublk {
         self.status()
     }
 
-    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status {
+    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut dyn Ring) -> Status {
         let tag = index_of(id) as u16;
         let Some(request) = self.pending.get_mut(usize::from(tag)).and_then(Option::take) else {
             tracing::error!(tag, "received a result for a request that is not in flight");
@@ -169,7 +169,7 @@ impl Frontend for Ublk {
     /// Nothing to do: requests are checked against the block device, and the kernel is told by a control command.
     fn resize(&mut self, _size: u64) {}
 
-    fn stop(&mut self, ring: &mut Ring) {
+    fn stop(&mut self, ring: &mut dyn Ring) {
         self.stopping = true;
         // Without a completion, the caller would never see the status of an idle device again.
         ring.submit(self.token(STOPPED), Op::Nop);

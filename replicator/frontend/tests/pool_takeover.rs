@@ -3,7 +3,7 @@
 
 use crate::common::{Attached, Counters, Mounted, succeed, until};
 use hostio::pool::PoolFile;
-use hostio::{HostError, Op, Ring, Token};
+use hostio::{HostError, Op, Ring as _, Token, Uring};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -20,7 +20,7 @@ fn writer() {
     let Some(path) = std::env::var_os(POOL) else { return };
     until("no other test claims the new device", || !in_use(Path::new(&path)));
     let pool = PoolFile::open(Path::new(&path)).unwrap();
-    let mut ring = Ring::new(64).unwrap();
+    let mut ring = Uring::new(64).unwrap();
     for op in 0..WRITES as u32 {
         // Far apart, so that the kernel does not merge them.
         let offset = u64::from(op) << 20;

@@ -40,5 +40,5 @@ mod waker;
 pub mod watchdog;
 
 pub use error::HostError;
-pub use ring::{Completion, Fd, Op, Ring, Token, UblkCommand};
+pub use ring::{Completion, Fd, Op, Ring, Token, UblkCommand, Uring};
 pub use waker::Waker;

@@ -33,8 +33,7 @@ pub fn into_ring(fd: OwnedFd) -> io::Result<Fd> {
     Ok(Arc::new(fd))
 }
 
-/// Sends as much as a connected socket accepts without blocking, and removes it from `bufs`. The
-/// caller passes the rest to [`crate::Op::Send`], which also reports any error.
+/// See [`crate::Ring::send_at_once`].
 pub fn send_at_once(fd: &Fd, bufs: &mut Vec<Buf>) {
     let fd = fd.as_raw_fd();
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
@@ -53,8 +52,7 @@ pub fn send_at_once(fd: &Fd, bufs: &mut Vec<Buf>) {
     });
 }
 
-/// Whether the peer has shut down both directions of a connected socket. Data that it sent earlier
-/// may still be unread.
+/// See [`crate::Ring::is_shut_down`].
 pub fn is_shut_down(fd: &impl AsFd) -> bool {
     let mut fds = [PollFd::new(fd.as_fd(), PollFlags::empty())];
     let polled = poll(&mut fds, PollTimeout::ZERO).is_ok();

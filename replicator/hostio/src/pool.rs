@@ -118,11 +118,6 @@ impl PoolFile {
         })
     }
 
-    #[must_use]
-    pub fn gauge(&self) -> SizeGauge {
-        SizeGauge(Arc::downgrade(&self.file))
-    }
-
     /// The locked file description, for [`crate::Op`]s.
     #[must_use]
     pub fn fd(&self) -> Fd {
@@ -229,6 +224,12 @@ impl PoolFile {
 pub struct SizeGauge(Weak<OwnedFd>);
 
 impl SizeGauge {
+    /// `pool` is a [`PoolFile::fd`].
+    #[must_use]
+    pub fn of(pool: &Fd) -> Self {
+        Self(Arc::downgrade(pool))
+    }
+
     /// The current value of [`PoolFile::size`]; `None` once the pool is closed. Blocks.
     #[must_use]
     pub fn size(&self) -> Option<u64> {

@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Ends a [`crate::Ring::wait`] from another thread; cloning is cheap.
+/// Ends a [`crate::Uring::wait`] from another thread; cloning is cheap.
 ///
 /// What was made visible before [`Waker::wake`] (a message in a channel) is seen by the ring's
 /// thread after the `wait` that this call ends.

@@ -2,7 +2,7 @@
 
 use hostio::loopdev::LoopDevice;
 use hostio::pool::PoolFile;
-use hostio::{HostError, Op, Ring, Token};
+use hostio::{HostError, Op, Ring as _, Token, Uring};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -113,7 +113,7 @@ fn blocks_are_read_written_and_zeroed() {
     let data = Buf::copy_of(&[3; 3 * 4096]);
     pool.write_at(4096, &data).unwrap();
     pool.sync().unwrap();
-    let mut ring = Ring::new(4).unwrap();
+    let mut ring = Uring::new(4).unwrap();
     let token = Token { owner: 0, op: 0 };
     ring.submit(token, Op::Zero { fd: pool.fd(), offset: 8192, len: 4096 });
     let mut out = Vec::new();
@@ -177,7 +177,7 @@ const CHILD: &str = "HOLDFAST_TEST_POOL";
 fn writer() {
     let Some(path) = std::env::var_os(CHILD) else { return };
     let pool = PoolFile::open(Path::new(&path)).unwrap();
-    let mut ring = Ring::new(64).unwrap();
+    let mut ring = Uring::new(64).unwrap();
     let mut out = Vec::new();
     let mut next = 0u64;
     println!("writing");

@@ -10,7 +10,7 @@ use check::{Check, Outcome};
 use credentials::Cipher;
 use directories::View;
 use frontend::select::select;
-use hostio::Ring;
+use hostio::Uring;
 use hostio::process::kernel_version;
 use std::path::PathBuf;
 use types::ErrorCode;
@@ -71,7 +71,7 @@ impl Options {
         let severity = if is_optional { Outcome::Warning } else { Outcome::Missing };
         let chosen = self.frontend.parse().ok();
         let mut checks = vec![
-            kernel::io_uring(Ring::new(2)),
+            kernel::io_uring(Uring::new(2)),
             kernel::block_devices(select(chosen), kernel_version(), chosen.is_some(), severity),
             kernel::processor(Cipher::of_this_processor()),
         ];

@@ -1,5 +1,5 @@
-//! Bugs that can be planted in the state machines and the control plane, to prove that the simulator
-//! finds them.
+//! Bugs that can be planted in the state machines, the data thread and the control plane, to prove that
+//! the simulator finds them.
 //!
 //! With the feature `planted-bugs`, the simulator selects one bug per thread. Each call of
 //! [`planted`] marks the place where the code then misbehaves. Without the feature, the call is a
@@ -159,6 +159,20 @@ pub enum Bug {
     MarkIntactAsLost,
     /// A loss is accepted while a replica that may have the block is absent (R37).
     AcceptWithoutReplica,
+    /// A data thread that was woken by a completion goes by the time of its previous turn (R8).
+    StaleClock,
+    /// An unreplicated write is not entered in its device's write-back log (R28).
+    SkipWriteBackLog,
+    /// A write that must be durable when it completes goes to the disk as a plain one (R17).
+    DropDsync,
+    /// The bytes that a socket does not accept at once are never sent.
+    LoseShortSend,
+    /// The markers of a closed link keep counting against its path's window.
+    KeepClosedMarkers,
+    /// Flow control lets an ordered flush overtake the writes that it covers (R29).
+    UnorderedFlush,
+    /// A write is encrypted as if it began at the start of its block.
+    EncryptAtBlockStart,
 }
 
 impl Bug {
@@ -231,6 +245,13 @@ impl Bug {
         (Self::TrustSeed, "trust-seed"),
         (Self::MarkIntactAsLost, "mark-intact-as-lost"),
         (Self::AcceptWithoutReplica, "accept-without-replica"),
+        (Self::StaleClock, "stale-clock"),
+        (Self::SkipWriteBackLog, "skip-write-back-log"),
+        (Self::DropDsync, "drop-dsync"),
+        (Self::LoseShortSend, "lose-short-send"),
+        (Self::KeepClosedMarkers, "keep-closed-markers"),
+        (Self::UnorderedFlush, "unordered-flush"),
+        (Self::EncryptAtBlockStart, "encrypt-at-block-start"),
     ];
 }
 

@@ -14,14 +14,15 @@ use crate::check::epochs::{self, RequestKind};
 use crate::clock::{MS, SEC, Time};
 use crate::content::{Stamp, parse, payload};
 use crate::counters::Counter;
-use crate::data::Work;
+use crate::devices::Reply;
 use crate::event::Event;
 use crate::plan::{Theme, Trigger};
 use crate::world::World;
 use core::ops::Range;
 use core::time::Duration;
+use engine::Engine;
 use state::{Kind, Op};
-use types::{BLOCK, BlockOp, BlockResult, Epoch, IoError, IoId, REGION, SECTOR, VolumeId};
+use types::{BLOCK, BlockOp, Epoch, IoId, REGION, SECTOR};
 
 /// Tolerance on top of the timeout of R4: two ticks of an engine's timer.
 const SLACK: Duration = Duration::from_millis(1500);
@@ -98,7 +99,7 @@ impl World {
     /// Whether the client's device has no engine, because its volume is migrating.
     fn is_diverted(&self, client: usize) -> bool {
         let this = &self.clients[client];
-        self.diversion(this.node, self.checks.volumes[this.volume]).is_some()
+        self.has_diversion(this.node, self.checks.volumes[this.volume])
     }
 
     /// Submits a client's next requests.
@@ -228,14 +229,7 @@ impl World {
         let request = op.clone();
         self.clients[client].in_flight.insert(id, Op { kind, request, since, newest, diverted });
         self.ios.insert(id, client);
-        let volume = self.checks.volumes[volume];
-        // Otherwise the request waits in the kernel, and is sent again when the device is resumed.
-        if self.devices.submit(n, volume, id) {
-            match self.diversion(n, volume) {
-                Some(diversion) => drop(diversion.requests.send((id, op))),
-                None => self.data_input(n, Work::Engine(volume, engine::Input::Io { id, op })),
-            }
-        }
+        self.submit_to_device(n, self.checks.volumes[volume], id, &op);
     }
 
     pub(crate) fn new_io_id(&mut self) -> IoId {
@@ -259,18 +253,17 @@ impl World {
     }
 
     /// Checks a completed request.
-    pub(crate) fn front_done(&mut self, n: usize, volume: VolumeId, id: IoId, result: BlockResult) {
-        self.devices.complete(n, volume, id);
+    pub(crate) fn request_done(&mut self, Reply { id, result }: Reply) {
         let Some(client) = self.ios.remove(&id) else { return };
         let Some(op) = self.clients[client].in_flight.remove(&id) else { return };
         let (Phase::Active(epoch) | Phase::Leaving(epoch)) = self.clients[client].phase else {
             return;
         };
-        let volume = self.clients[client].volume;
+        let Client { node: n, volume, .. } = self.clients[client];
         self.trace.mix(self.now, 60 + u64::from(result.is_ok()), id.0);
         match result {
             Ok(data) if op.diverted => match op.kind {
-                Kind::Read { .. } => self.succeeded(client, id, epoch, &op, data.as_ref()),
+                Kind::Read { .. } => self.succeeded(client, id, epoch, &op, &data),
                 // It does not cover the writes of the other node.
                 Kind::Flush { .. } => {}
                 Kind::Write { .. } => self.violation(format!(
@@ -297,30 +290,16 @@ impl World {
                 if asked == RequestKind::Change {
                     self.clients[client].changed += 1;
                 }
-                self.succeeded(client, id, epoch, &op, data.as_ref());
+                self.succeeded(client, id, epoch, &op, &data);
             }
-            Err(error) => self.failed_request(client, id, &op, error),
+            Err(errno) => self.failed_request(client, id, &op, errno),
         }
     }
 
-    fn succeeded(
-        &mut self,
-        client: usize,
-        id: IoId,
-        epoch: Epoch,
-        op: &Op,
-        data: Option<&types::Buf>,
-    ) {
+    fn succeeded(&mut self, client: usize, id: IoId, epoch: Epoch, op: &Op, bytes: &[u8]) {
         let volume = self.clients[client].volume;
         match op.kind {
             Kind::Read { block, count } => {
-                let bytes = data.map(types::Buf::as_slice).unwrap_or_default();
-                if bytes.len() != count as usize * BLOCK as usize {
-                    return self.violation(format!(
-                        "blocks: a read of {count} blocks returned {} bytes",
-                        bytes.len()
-                    ));
-                }
                 for (bytes, block) in bytes.chunks_exact(BLOCK as usize).zip(block..) {
                     let checked =
                         parse(bytes, self.checks.families[volume], block).and_then(|found| {
@@ -347,8 +326,7 @@ impl World {
                 self.checks.groups.acknowledged(volume);
                 let n = self.clients[client].node;
                 let uuid = self.checks.volumes[volume];
-                let attached = self.data_mut(n).and_then(|data| data.volumes.get(&uuid));
-                if attached.is_some_and(|attached| attached.engine.has_unreplicated_writes()) {
+                if self.engine(n, uuid).is_some_and(Engine::has_unreplicated_writes) {
                     self.counters.count(Counter::WriteBacks, 1);
                     self.checks.blocks[volume].unreplicated(epoch, id.0, block..block + count);
                     if self.rng.one_in(16) {
@@ -367,16 +345,14 @@ impl World {
         }
     }
 
-    fn failed_request(&mut self, client: usize, id: IoId, op: &Op, error: IoError) {
+    fn failed_request(&mut self, client: usize, id: IoId, op: &Op, errno: u32) {
         self.counters.count(Counter::Errors, 1);
         let this = &self.clients[client];
         let volume = this.volume;
         let n = this.node;
-        self.note(|| format!("client {client}: request {} failed: {error}", id.0));
+        self.note(|| format!("client {client}: request {} failed with errno {errno}", id.0));
         let uuid = self.checks.volumes[volume];
-        let alive = self.nodes[n].process.as_ref().is_some_and(|process| {
-            process.data.volumes.get(&uuid).is_some_and(|v| v.engine.is_active())
-        });
+        let alive = self.engine(n, uuid).is_some_and(Engine::is_active);
         match op.kind {
             Kind::Read { .. } => self.checks.blocks[volume].read_fails(id.0),
             // A running engine has resolved the failed write. One sent by a failed engine may still
@@ -394,10 +370,8 @@ impl World {
     /// Whether a client's writes are waiting for free space in a pool.
     pub(crate) fn waits_for_space(&self, client: usize) -> bool {
         let this = &self.clients[client];
-        let volume = &self.checks.volumes[this.volume];
-        let data = self.nodes[this.node].process.as_ref().map(|process| &process.data);
-        let engine = data.and_then(|data| data.volumes.get(volume)).map(|v| v.engine.status());
-        engine.is_some_and(|status| status.waiting.is_some())
+        let engine = self.engine(this.node, self.checks.volumes[this.volume]);
+        engine.is_some_and(|engine| engine.status().waiting.is_some())
     }
 
     /// Checks that no request waits longer than R4 allows. Time during which the host was frozen

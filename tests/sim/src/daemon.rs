@@ -3,16 +3,16 @@
 use crate::calls::{Origin, control_address};
 use crate::clock::{Alarm, MS, SEC};
 use crate::counters::Counter;
-use crate::data::Data;
 use crate::event::Event;
 use crate::executor::Executor;
 use crate::meta::Meta;
 use crate::node::{Death, Process, Servers, name};
 use crate::rng::Rng;
+use crate::threads::Threads;
 use crate::world::World;
 use control::{Config, ControlPlane, Events, Parts, RunError};
 use core::time::Duration;
-use data::DataHandle;
+use data::DataConfig;
 use metadata::{Build, ClusterVersion, Versions};
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -58,6 +58,21 @@ impl World {
         }
     }
 
+    fn data_config(&mut self, config: &Config, meta: &Meta) -> DataConfig {
+        // Without certificates no grants are checked, and only the store stops an old epoch (R3).
+        let has_certificates = self.cluster.as_bytes()[14].is_multiple_of(2);
+        DataConfig {
+            node: config.node,
+            credentials: None,
+            grants: has_certificates.then(|| Arc::new(meta.handle.clone()) as _),
+            // Slower than the patrol, because an engine that scrubs all the time costs much CPU time.
+            scrub: 4 * config.scrub,
+            buffers: 6 << (20 + self.rng.below(5)),
+            cpu: None,
+            watchdog: Default::default(),
+        }
+    }
+
     /// The daemon of node `n` starts, in the order of `replicator/src/daemon.rs`.
     pub(crate) fn start(&mut self, n: usize) {
         if self.nodes[n].process.is_some() || !self.nodes[n].member || self.accident.keeps_off(n) {
@@ -68,9 +83,10 @@ impl World {
         }
         let Some(meta) = self.open_meta(n) else { return };
         let config = self.config(n, meta.versions);
-        let (handle, commands) = DataHandle::simulated(config.data_address);
         let (reports, data_events) = mpsc::unbounded_channel();
-        let data = Data::new(&config, commands, reports);
+        let data_config = self.data_config(&config, &meta);
+        let (mut threads, handle) = Threads::new(data_config, config.data_address, reports);
+        threads.start(config.data_address, self.local(n), &mut self.rng);
         let (storage, requests) = self.connect_storage(n);
         let boot = self.nodes[n].boot;
         let parts = Parts {
@@ -80,16 +96,17 @@ impl World {
             boot,
             network: Some(self.calls.network(Origin::Node(n))),
             meta: meta.handle.clone(),
-            data: handle,
+            data: handle.clone(),
             data_events,
             storage,
-            devices: self.connect_devices(n),
+            devices: self.connect_devices(n, handle),
             diagnostics: Arc::new(Default::default),
             watchdog: Default::default(),
         };
         let (terminate, terminated) = oneshot::channel();
         let process = Process {
-            data,
+            threads,
+            engines: Default::default(),
             meta,
             executor: Executor::new(Rng::new(self.rng.bits(), 0)),
             alarm: Alarm::default(),

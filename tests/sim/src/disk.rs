@@ -60,8 +60,9 @@ pub struct SimDisk {
     pub full: Option<bool>,
     /// An operation has failed for another reason than a bad sector since the pool was opened.
     pub broken: bool,
-    /// In-flight operations, by the store's I/O id.
+    /// In-flight operations, by number.
     in_flight: BTreeMap<u64, DiskOp>,
+    submitted: u64,
 }
 
 fn index(offset: u64) -> usize {
@@ -86,10 +87,11 @@ impl SimDisk {
         self.blocks.media.resize(self.blocks.media.len() + index(more), None);
     }
 
-    /// Starts the operation `id`, and returns how many are in flight.
-    pub fn submit(&mut self, id: u64, op: DiskOp) -> usize {
-        self.in_flight.insert(id, op);
-        self.in_flight.len()
+    /// Starts an operation, and returns its number.
+    pub fn submit(&mut self, op: DiskOp) -> u64 {
+        self.submitted += 1;
+        self.in_flight.insert(self.submitted, op);
+        self.submitted
     }
 
     /// An image of the disk's current contents, without its errors.

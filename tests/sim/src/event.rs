@@ -1,8 +1,8 @@
 //! The events of the simulation's queue.
 
 use crate::clock::Time;
-use crate::drive::DiskId;
 use crate::net::ConnId;
+use crate::threads::ThreadId;
 
 /// A scheduled event. An event for a daemon carries the daemon's run, and is ignored after a
 /// restart.
@@ -10,9 +10,9 @@ use crate::net::ConnId;
 #[allow(missing_docs)]
 pub enum Event {
     /// A disk operation completes.
-    Disk { at: DiskId, run: u64, io: u64 },
-    /// A timer of the data thread.
-    Data { node: usize, run: u64 },
+    Disk { thread: ThreadId, run: u64, io: u64 },
+    /// A timer of a data thread.
+    Data { thread: ThreadId, run: u64 },
     /// The metadata thread drains its queue.
     Meta { node: usize, run: u64 },
     /// Raft's tick.

@@ -260,8 +260,6 @@ impl World {
                 }
             }
             Kind::Break { a, b } => {
-                // The engines react before this returns.
-                self.nodes[a].troubled = now;
                 for conn in self.net.between(a, b) {
                     for side in 0..2 {
                         self.net.clear(conn, side);
@@ -492,9 +490,7 @@ impl World {
     }
 
     fn has_unflushed_engine(&self, n: usize, volume: &metadata::Volume) -> bool {
-        let process = self.nodes[n].process.as_ref();
-        let attached = process.and_then(|process| process.data.volumes.get(&volume.volume));
-        attached.is_some_and(|attached| !attached.engine.is_flushed())
+        self.engine(n, volume.volume).is_some_and(|engine| !engine.is_flushed())
     }
 
     fn remember_rot(&mut self, rotten: Rotten) {

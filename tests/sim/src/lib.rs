@@ -1,11 +1,11 @@
-//! A deterministic simulator of whole clusters. One thread runs the production state machines and
-//! the daemon's control plane on simulated clocks, networks and disks, with injected faults, clients
+//! A deterministic simulator of whole clusters. One thread runs the daemon's data threads, its Raft
+//! member and its control plane on simulated clocks, networks and disks, with injected faults, clients
 //! and invariant checkers. A seed determines the entire run.
 //!
 //! Reading order:
 //! 1. `event`, `world`: the event loop. `executor`, `tasks`, `mailbox`: how async code runs in it.
-//! 2. `node`, `drive`, `disk`, `net`: the simulated hardware.
-//! 3. `daemon` starts a control plane, and `data`, `meta`, `storage`, `devices` and `calls` serve it.
+//! 2. `node`, `drive`, `disk`, `net`, `sockets`: the simulated hardware and kernel.
+//! 3. `daemon` starts a control plane, and `threads`, `meta`, `storage`, `devices` and `calls` serve it.
 //! 4. `client`, `pods`, `operator`: the workload. New work is one call of `World::request`.
 //! 5. `plan`, `faults`, `accidents`, `pools`: fault injection.
 //! 6. `check`: the invariants.
@@ -24,10 +24,10 @@ pub mod content;
 pub mod counters;
 pub mod coverage;
 mod daemon;
-pub mod data;
 mod devices;
 pub mod disk;
 pub mod drive;
+mod encryption;
 pub mod event;
 mod executor;
 pub mod faults;
@@ -49,8 +49,10 @@ pub mod rng;
 pub mod run;
 pub mod seeds;
 pub mod shrink;
+mod sockets;
 mod storage;
 mod swap;
 mod tasks;
+pub mod threads;
 pub mod trace;
 pub mod world;

@@ -1,16 +1,14 @@
 //! The simulated network: directed paths between nodes that can be slow, lossy or cut, and
 //! connections over them.
 //!
-//! A connection models TCP: frames arrive complete, once and in order, or the connection breaks. On
+//! A connection models TCP: bytes arrive once and in order, or the connection breaks. On
 //! a cut path they are queued, and arrive late if it heals before the connection times out. Raft
 //! messages and calls are individual messages instead (see `World::send_raft`).
 
 use crate::clock::{MS, SEC, Time, US};
 use crate::rng::Rng;
 use std::collections::{BTreeMap, VecDeque};
-use store::SessionId;
-use types::VolumeId;
-use wire::{Frame, Reply, Request};
+use types::Buf;
 
 /// Number of a connection.
 pub type ConnId = u64;
@@ -18,25 +16,18 @@ pub type ConnId = u64;
 /// A connection times out after this long without a reply (TCP_USER_TIMEOUT).
 pub const USER_TIMEOUT: Time = 10 * SEC;
 
-/// The user of one end of a connection, like the daemon's `data::net::Purpose`.
-#[derive(Clone, Copy, Debug)]
-pub enum Purpose {
-    /// An accepted connection, with its session once the peer has sent `Hello`.
-    Inbound(Option<SessionId>),
-    /// A link of a local engine.
-    Engine(VolumeId, engine::LinkId),
-    /// A seal without an engine (R7).
-    Sealer(u64),
-}
+/// Bytes that fit into a packet of any MTU.
+const SMALL_PACKET: usize = 1400;
 
 /// What travels on a connection.
 #[derive(Clone, Debug)]
 pub enum Item {
     /// Requests the connection.
-    Syn,
+    Syn { port: u16 },
     /// Accepts the connection.
     SynAck,
-    Frame(Box<Frame>),
+    /// The bytes of one send. If it `is_awaited`, that send completes when they arrive.
+    Bytes { bufs: Vec<Buf>, is_awaited: bool },
     /// The sender closed the connection cleanly.
     Fin,
     /// The connection is broken, or the sender has no such socket.
@@ -44,19 +35,15 @@ pub enum Item {
 }
 
 impl Item {
-    /// The bytes of volume data in it.
-    fn data_bytes(&self) -> u64 {
-        let Self::Frame(frame) = self else { return 0 };
-        match &**frame {
-            Frame::Request { request: Request::Write { data, .. }, .. }
-            | Frame::Reply { reply: Reply::Data { data, .. }, .. } => data.len() as u64,
-            _ => 0,
-        }
+    /// Its payload, in bytes.
+    pub(crate) fn len(&self) -> usize {
+        let Self::Bytes { bufs, .. } = self else { return 0 };
+        bufs.iter().map(Buf::len).sum()
     }
 }
 
 /// One end of a connection.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct End {
     /// Index of the node.
     pub node: usize,
@@ -64,7 +51,6 @@ pub struct End {
     pub run: u64,
     /// Not closed by this end, and established.
     pub open: bool,
-    pub purpose: Purpose,
     /// Items in transit to the other end, with their arrival times.
     queue: VecDeque<(Time, Item)>,
     /// The arrival time of the last item. Later items cannot overtake it.
@@ -175,21 +161,21 @@ impl Net {
         &mut self.rng
     }
 
-    /// A new connection; its first item is [`Item::Syn`].
-    pub fn connect(&mut self, from: (usize, u64), to: usize, purpose: Purpose) -> ConnId {
+    /// A new connection from this `run` of node `from`. Its first item is [`Item::Syn`].
+    pub fn connect(&mut self, from: usize, run: u64, to: usize) -> ConnId {
         self.next += 1;
-        let end = |node, run, open, purpose| End {
-            node,
-            run,
-            open,
-            purpose,
-            queue: VecDeque::new(),
-            last: 0,
-            pumped: false,
-        };
-        let ends = [end(from.0, from.1, true, purpose), end(to, 0, false, Purpose::Inbound(None))];
-        self.conns.insert(self.next, Conn { ends });
+        let initiator = End { node: from, run, open: true, ..End::default() };
+        self.conns
+            .insert(self.next, Conn { ends: [initiator, End { node: to, ..End::default() }] });
         self.next
+    }
+
+    /// Opens the far end of a connection, for this `run` of its node.
+    pub fn accept(&mut self, id: ConnId, run: u64) {
+        if let Some(Conn { ends: [_, end] }) = self.conns.get_mut(&id) {
+            end.run = run;
+            end.open = true;
+        }
     }
 
     /// Queues `item` from end `side`; returns when to call [`Self::deliver`], if that is not
@@ -200,9 +186,9 @@ impl Net {
         let to = conn.ends[1 - side].node;
         let path = self.path_mut(from, to);
         path.busy_until = path.busy_until.max(now)
-            + (item.data_bytes() * 8 * US).checked_div(path.mbit).unwrap_or(0);
+            + (item.len() as u64 * 8 * US).checked_div(path.mbit).unwrap_or(0);
         // By the time that a blocked frame gets through, the engine has closed the connection.
-        let blocked = if path.drops_large && item.data_bytes() > 0 { 4 * SEC } else { 0 };
+        let blocked = if path.drops_large && item.len() > SMALL_PACKET { 4 * SEC } else { 0 };
         let mut due = path.busy_until + blocked + self.latency(from, to);
         if self.path(from, to).loss > 0 && self.rng.below(100) < self.path(from, to).loss {
             // TCP sends it again.

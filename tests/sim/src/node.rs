@@ -1,7 +1,7 @@
 //! A host: its clock, its disks, its Raft storage, and its daemon.
 
+use crate::check::engines::Watched;
 use crate::clock::{Alarm, Clock, SEC, Time};
-use crate::data::Data;
 use crate::disk::SimDisk;
 use crate::drive::Drive;
 use crate::event::Event;
@@ -9,6 +9,7 @@ use crate::executor::Executor;
 use crate::hardware::Hardware;
 use crate::meta::{Meta, RaftDisk};
 use crate::rng::Rng;
+use crate::threads::Threads;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 use tonic::service::Routes;
@@ -80,8 +81,9 @@ pub enum Death {
 
 /// A running daemon.
 pub struct Process {
-    /// The data thread.
-    pub data: Data,
+    pub(crate) threads: Threads,
+    /// What the checkers know of its engines.
+    pub(crate) engines: BTreeMap<VolumeId, Watched>,
     /// The metadata thread.
     pub meta: Meta,
     /// Runs the control plane.
@@ -196,7 +198,7 @@ impl Node {
 
     /// The store on disk `number`, if the daemon runs and that pool is open.
     pub(crate) fn store(&self, number: usize) -> Option<&store::Store> {
-        self.process.as_ref()?.data.pools[number].open()
+        self.process.as_ref()?.threads.store(number)
     }
 
     /// The stores of the open pools.

@@ -6,6 +6,7 @@ use crate::client::Phase;
 use crate::clock::{MS, SEC, Time};
 use crate::counters::{Counter, Counters};
 use crate::disk::SimDisk;
+use crate::encryption::Encryption;
 use crate::event::Event;
 use crate::executor::Executor;
 use crate::net::Net;
@@ -195,6 +196,9 @@ impl World {
         }
         let mut checks = Checks::default();
         checks.last_copy.is_enabled = !accidents;
+        if seed % 7 == 3 {
+            checks.encryption = Encryption::with_key(&mut Rng::new(seed, 23));
+        }
         for _ in 0..if tight { 1 } else { rng.between(1, 2) } {
             let size = match plan.theme {
                 // Larger than the pool, so every freed extent goes to a write that is waiting for
@@ -245,6 +249,7 @@ impl World {
             accident: Default::default(),
             healing: false,
             corrupted: Vec::new(),
+            weak_block: None,
             ios: Default::default(),
             next_io: 0,
         };
@@ -385,11 +390,9 @@ impl World {
                 let record =
                     state.and_then(|s| s.volumes.get(&self.checks.volumes[volume]).cloned());
                 let record = record.map(|r| (r.epoch, r.isr, r.replicas, r.attachment));
-                let of = |node: &crate::node::Node| {
-                    let volumes = &node.process.as_ref()?.data.volumes;
-                    Some(volumes.get(&self.checks.volumes[volume])?.engine.status())
-                };
-                let engines: Vec<_> = self.nodes.iter().filter_map(of).collect();
+                let id = self.checks.volumes[volume];
+                let engines = (0..self.nodes.len()).filter_map(|n| self.engine(n, id));
+                let engines: Vec<_> = engines.map(engine::Engine::status).collect();
                 format!(
                     "liveness: volume {volume} still has stale or missing replicas: {record:?}; {engines:?}"
                 )
@@ -436,7 +439,7 @@ impl World {
             let here = self.nodes[client.node].id;
             matches!(client.phase, Phase::Active(_))
                 && record.attachment.attached_node() == Some(here)
-                && (0..self.nodes.len()).all(|n| self.diversion(n, record.volume).is_none())
+                && (0..self.nodes.len()).all(|n| !self.has_diversion(n, record.volume))
         });
         // A replica in a full pool cannot finish its resync.
         let full = record.replicas.values().any(|replica| {
@@ -477,11 +480,7 @@ impl World {
             let blocks: Vec<u32> = self.checks.blocks[volume].written().collect();
             let n = self.clients[client].node;
             let id = self.checks.volumes[volume];
-            let size = self.nodes[n]
-                .process
-                .as_ref()
-                .and_then(|p| p.data.volumes.get(&id))
-                .map_or(0, |v| v.engine.status().size);
+            let size = self.engine(n, id).map_or(0, |engine| engine.status().size);
             for (number, block) in blocks.into_iter().enumerate() {
                 if (u64::from(block) + 1) * BLOCK <= size {
                     self.submit_extra(client, Some((block, 1)));

@@ -33,17 +33,13 @@ impl World {
         (Arc::new(Host { boot_files, requests }), queue)
     }
 
-    /// Answers the requests of node `n`, and returns whether there were any. Call it before the
-    /// commands to the data threads are carried out, which may need a pool that is handed over here.
-    pub(crate) fn serve_storage(&mut self, n: usize) -> bool {
-        let mut served = false;
+    /// Answers the requests of node `n`.
+    pub(crate) fn serve_storage(&mut self, n: usize) {
         while let Some(process) = &self.nodes[n].process
             && let Ok((number, request)) = process.storage.try_recv()
         {
             self.serve_disk(DiskId { node: n, number }, request);
-            served = true;
         }
-        served
     }
 
     /// Sending an answer fails only if the caller has stopped waiting, so that result is ignored.
@@ -57,7 +53,6 @@ impl World {
                 let opened = self.open_pool(at, pool, boot);
                 let _ = answer.send(opened.inspect_err(|error| self.open_failed(at, error)));
             }
-            Request::Serve(store) => self.serve_pool(at, *store),
             Request::Format { pool, answer } => {
                 let options = FormatOptions {
                     cluster: self.cluster,

@@ -14,15 +14,17 @@ const MAX_ROUNDS: u32 = 10_000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
-    /// Runs all tasks until each of them waits for a later event.
+    /// Runs all data threads and tasks until each of them waits for a later event.
     pub(crate) fn run_tasks(&mut self) {
         for _ in 0..MAX_ROUNDS {
             let mut idle = true;
             for n in 0..self.nodes.len() {
-                let node = &self.nodes[n];
-                let ready =
-                    node.process.as_ref().is_some_and(|process| process.executor.is_ready());
-                if ready && node.is_running(self.now) {
+                if !self.nodes[n].is_running(self.now) {
+                    continue;
+                }
+                idle &= !self.run_threads(n);
+                let process = self.nodes[n].process.as_ref();
+                if process.is_some_and(|process| process.executor.is_ready()) {
                     idle = false;
                     self.run_control_plane(n);
                 }

@@ -14,6 +14,7 @@ use crate::node::{Death, Node, index};
 use crate::operator::Operator;
 use crate::queue::Queue;
 use crate::rng::Rng;
+use crate::threads::ThreadId;
 use crate::trace::Trace;
 use types::{ClusterId, Instant, NodeId, PoolId};
 
@@ -48,6 +49,8 @@ pub struct World {
     pub healing: bool,
     /// All bit rot ever injected.
     pub(crate) corrupted: Vec<crate::faults::Rotten>,
+    /// A read of this offset fails during the current turn of a data thread.
+    pub(crate) weak_block: Option<(DiskId, u64)>,
     /// The client of each in-flight request.
     pub(crate) ios: std::collections::BTreeMap<types::IoId, usize>,
     pub(crate) next_io: u64,
@@ -119,8 +122,8 @@ impl World {
     /// The node that handles `event`. A frozen node defers it.
     fn addressee(&self, event: &Event) -> Option<usize> {
         match event {
-            Event::Disk { at: DiskId { node, .. }, .. }
-            | Event::Data { node, .. }
+            Event::Disk { thread: ThreadId { node, .. }, .. }
+            | Event::Data { thread: ThreadId { node, .. }, .. }
             | Event::Meta { node, .. }
             | Event::Tick { node, .. }
             | Event::Control { node, .. } => Some(*node),
@@ -141,22 +144,24 @@ impl World {
             return self.nodes[node].miss(event);
         }
         match event {
-            Event::Disk { at, .. } if self.nodes[at.node].hardware.stalls_pool(self.now) => {
+            Event::Disk { thread, .. }
+                if self.nodes[thread.node].hardware.stalls_pool(self.now) =>
+            {
                 self.after(100 * MS, event)
             }
             Event::Meta { node, .. } if self.nodes[node].hardware.stalls_log(self.now) => {
                 self.log_stalls(node);
                 self.after(100 * MS, event)
             }
-            Event::Disk { at, run, io } => {
-                self.trace.mix(self.now, 1 + at.node as u64, io);
-                if self.is_run(at.node, run) {
-                    self.disk_done(at, io);
+            Event::Disk { thread, run, io } => {
+                self.trace.mix(self.now, 1 + thread.node as u64, io);
+                if self.is_run(thread.node, run) {
+                    self.disk_done(thread, io);
                 }
             }
-            Event::Data { node, run } => {
-                if self.is_run(node, run) {
-                    self.data_timer(node);
+            Event::Data { thread, run } => {
+                if self.is_run(thread.node, run) {
+                    self.wake_thread(thread);
                 }
             }
             Event::Meta { node, run } => {
@@ -192,6 +197,10 @@ impl World {
             Event::Thaw { node } => {
                 if self.nodes[node].frozen <= self.now {
                     self.thaw(node);
+                    // If only the process was stopped, its kernel has everything ready at once.
+                    if self.rng.one_in(2) {
+                        self.delay_threads(node);
+                    }
                 }
             }
             Event::Fault { index } => self.begin_fault(index),
@@ -215,7 +224,7 @@ impl World {
         node.run == run && node.process.is_some()
     }
 
-    /// Called before each output of a state machine is executed. Returns false if the process dies
+    /// Called before each output of a state machine, and each operation of a ring. Returns false if the process dies
     /// here.
     pub(crate) fn survives(&mut self, n: usize) -> bool {
         let node = &mut self.nodes[n];

@@ -7,11 +7,12 @@ mod tests;
 use super::tls::Tls;
 use credentials::{RemovedNodes, Subject, TlsIdentity};
 use hostio::{Completion, Fd, Op, Ring, Token};
-use nix::sys::socket::{Shutdown, SockaddrStorage, getpeername, setsockopt, shutdown, sockopt};
+use nix::sys::socket::{SockaddrStorage, getpeername, setsockopt, sockopt};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use store::SessionId;
+use types::plant::{Bug, planted};
 use types::{Buf, BufMut, Instant, NodeId, VolumeId};
 use wire::{DecodeError, Decoder, Encoded, Feedback, Frame, HEADER, Hello, Receive, Signals};
 
@@ -146,13 +147,13 @@ impl Conn {
         Token { owner: self.owner, op }
     }
 
-    pub(super) fn connect(&mut self, ring: &mut Ring, addr: SocketAddr) {
+    pub(super) fn connect(&mut self, ring: &mut dyn Ring, addr: SocketAddr) {
         self.connecting = true;
         ring.submit(self.token(CONNECT), Op::Connect { fd: Fd::clone(&self.fd), addr });
     }
 
     /// Submits the next receive, unless the peer has too many unanswered requests.
-    pub(super) fn receive(&mut self, ring: &mut Ring) {
+    pub(super) fn receive(&mut self, ring: &mut dyn Ring) {
         let full = self.outstanding >= MAX_OUTSTANDING;
         if self.receiving || self.connecting || self.draining || self.closed || full {
             return;
@@ -189,7 +190,7 @@ impl Conn {
     }
 
     /// Sends the next batch if no send is in flight.
-    pub(super) fn flush(&mut self, ring: &mut Ring) {
+    pub(super) fn flush(&mut self, ring: &mut dyn Ring) {
         if self.sending || self.connecting || self.closed {
             return;
         }
@@ -209,7 +210,7 @@ impl Conn {
         }
     }
 
-    fn send_batch(&mut self, ring: &mut Ring) {
+    fn send_batch(&mut self, ring: &mut dyn Ring) {
         let count = batch_len(&self.queue);
         let frames = &self.queue[..count];
         let bufs = match &mut self.tls {
@@ -227,9 +228,12 @@ impl Conn {
         }
     }
 
-    fn send(&mut self, mut bufs: Vec<Buf>, at_once: bool, ring: &mut Ring) {
+    fn send(&mut self, mut bufs: Vec<Buf>, at_once: bool, ring: &mut dyn Ring) {
         if at_once {
-            hostio::net::send_at_once(&self.fd, &mut bufs);
+            ring.send_at_once(&self.fd, &mut bufs);
+            if planted(Bug::LoseShortSend) {
+                return;
+            }
         }
         if !bufs.is_empty() {
             self.sending = true;
@@ -241,7 +245,7 @@ impl Conn {
     pub(super) fn completed(
         &mut self,
         completion: Completion,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         events: &mut Vec<Event>,
     ) {
         match completion.token.op {
@@ -266,7 +270,7 @@ impl Conn {
         }
     }
 
-    fn received(&mut self, completion: Completion, ring: &mut Ring, events: &mut Vec<Event>) {
+    fn received(&mut self, completion: Completion, ring: &mut dyn Ring, events: &mut Vec<Event>) {
         self.receiving = false;
         // An error ends the connection just as the end of the stream does.
         let bytes = completion.result.unwrap_or(0) as usize;
@@ -285,7 +289,7 @@ impl Conn {
     fn advance_tls(
         &mut self,
         received: Option<(BufMut, usize)>,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         events: &mut Vec<Event>,
     ) {
         let Some(mut tls) = self.tls.take() else { return };
@@ -311,7 +315,7 @@ impl Conn {
     }
 
     /// Decodes frames from `text`, or from the decoder's own buffer if `text` is `None`.
-    fn decode(&mut self, mut text: Option<&[u8]>, ring: &mut Ring, events: &mut Vec<Event>) {
+    fn decode(&mut self, mut text: Option<&[u8]>, ring: &mut dyn Ring, events: &mut Vec<Event>) {
         while !self.closed && !self.draining {
             let next = match &mut text {
                 Some(text) => self.decoder.next_frame_of(text),
@@ -338,7 +342,7 @@ impl Conn {
 
     /// Closes once the queue is sent. The peer has as long to take it as it had to send its Hello
     /// (see [`Self::idle_since`]).
-    pub(super) fn drain(&mut self, now: Instant, ring: &mut Ring) {
+    pub(super) fn drain(&mut self, now: Instant, ring: &mut dyn Ring) {
         if self.connecting || self.tls.as_ref().is_some_and(|tls| !tls.is_ready()) {
             // No frame has reached the peer yet, so none needs to be delivered.
             return self.close(ring);
@@ -349,7 +353,7 @@ impl Conn {
     }
 
     /// Closes at once. Operations in the ring complete soon afterwards.
-    pub(super) fn close(&mut self, ring: &mut Ring) {
+    pub(super) fn close(&mut self, ring: &mut dyn Ring) {
         if self.closed {
             return;
         }
@@ -358,9 +362,7 @@ impl Conn {
         if self.connecting {
             ring.cancel(self.token(CONNECT));
         }
-        // This ends a receive or send in flight. An error only means that the socket is not
-        // connected.
-        let _ = shutdown(self.fd.as_raw_fd(), Shutdown::Both);
+        ring.shut_down(&self.fd);
         if self.sending {
             ring.cancel(self.token(SEND));
         }

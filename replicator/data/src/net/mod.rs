@@ -167,7 +167,7 @@ impl Connections {
         hello: Hello,
         purpose: Purpose,
     ) -> Option<u32> {
-        let fd = hostio::net::tcp_socket(&address).ok()?;
+        let fd = cx.ring().tcp_socket(&address).ok()?;
         let owner = self.numbers.allocate(&self.conns);
         let conn = Conn::new(owner, fd, purpose, cx.now());
         let mut conn = self.access.secure(conn, Some(hello.to))?;

@@ -3,6 +3,7 @@
 
 use encryption::{DataKey, SectorCipher};
 use std::collections::BTreeMap;
+use types::plant::{Bug, planted};
 use types::{BlockOp, BlockResult, IoId};
 
 /// The cipher state of one encrypted volume. Requests cover whole sectors, as
@@ -22,7 +23,9 @@ impl Crypt {
     pub(super) fn submit(&mut self, id: IoId, op: &mut BlockOp) {
         match op {
             BlockOp::Write { offset, data, .. } => {
-                *data = self.cipher.encrypt(*offset, data.as_slice())
+                let skipped =
+                    if planted(Bug::EncryptAtBlockStart) { *offset % types::BLOCK } else { 0 };
+                *data = self.cipher.encrypt(*offset - skipped, data.as_slice());
             }
             BlockOp::Read { offset, .. } => drop(self.reads.insert(id, *offset)),
             // A hole decrypts to zeros, so the holes are the same with and without the key.

@@ -26,6 +26,7 @@ use std::time::Duration;
 use throttle::Throttle;
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::{info, warn};
+use types::plant::{Bug, planted};
 use types::{
     BlockOp, BlockResult, Epoch, InSync, Instant, IoError, IoId, ReplicaId, SnapshotId, VolumeId,
 };
@@ -44,10 +45,11 @@ fn control_ticket(id: IoId) -> Option<u64> {
 }
 
 /// What a front-end needs to know about its volume.
-pub(crate) struct DeviceInfo {
-    pub(crate) epoch: Epoch,
+#[derive(Clone, Copy, Debug)]
+pub struct DeviceInfo {
+    pub epoch: Epoch,
     /// In bytes.
-    pub(crate) size: u64,
+    pub size: u64,
 }
 
 struct Diverted {
@@ -56,7 +58,8 @@ struct Diverted {
     write_back_log: Option<WriteBackLog>,
 }
 
-pub(crate) struct Volumes {
+/// The engines of one thread.
+pub struct Volumes {
     attached: BTreeMap<VolumeId, Volume>,
     diverted: BTreeMap<VolumeId, Diverted>,
     /// The time in which each volume is scrubbed once.
@@ -80,11 +83,18 @@ impl Volumes {
         self.attached.get(&id).ok_or(DataError::NotAttached(id))
     }
 
+    #[must_use]
+    pub fn engine(&self, id: VolumeId) -> Option<&Engine> {
+        self.attached.get(&id).map(|volume| &volume.engine)
+    }
+
     pub(crate) fn get_mut(&mut self, id: VolumeId) -> Option<&mut Volume> {
         self.attached.get_mut(&id)
     }
 
-    pub(crate) fn device_info(&self, id: VolumeId) -> Result<DeviceInfo, DataError> {
+    /// # Errors
+    /// [`DataError::NotAttached`] if the volume has neither an engine nor a diversion.
+    pub fn device_info(&self, id: VolumeId) -> Result<DeviceInfo, DataError> {
         if let Some(Diverted { diversion, .. }) = self.diverted.get(&id) {
             return Ok(DeviceInfo { epoch: diversion.epoch, size: diversion.size });
         }
@@ -95,7 +105,9 @@ impl Volumes {
         self.diverted.insert(id, Diverted { diversion, write_back_log: None });
     }
 
-    pub(crate) fn is_diverted(&self, id: VolumeId) -> bool {
+    /// Whether the control plane serves the volume's front-ends (R36).
+    #[must_use]
+    pub fn is_diverted(&self, id: VolumeId) -> bool {
         self.diverted.contains_key(&id)
     }
 
@@ -449,7 +461,9 @@ impl Volume {
         match output {
             Output::Complete { id, result } => self.complete(cx, id, result),
             Output::Unreplicated { slot, bytes } => {
-                if let Some(log) = &self.write_back_log {
+                if let Some(log) = &self.write_back_log
+                    && !planted(Bug::SkipWriteBackLog)
+                {
                     log.set(slot, &bytes);
                 }
             }

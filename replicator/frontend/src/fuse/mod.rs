@@ -97,7 +97,7 @@ impl Fuse {
         }
     }
 
-    fn poll(&mut self, ring: &mut Ring) {
+    fn poll(&mut self, ring: &mut dyn Ring) {
         if !self.polling && !self.stopping && self.has_capacity() {
             self.polling = true;
             ring.submit(Token { owner: self.owner, op: POLL }, Op::PollIn { fd: self.fd.clone() });
@@ -406,14 +406,14 @@ impl Fuse {
 }
 
 impl Frontend for Fuse {
-    fn start(&mut self, ring: &mut Ring) {
+    fn start(&mut self, ring: &mut dyn Ring) {
         self.poll(ring);
     }
 
     fn on_completion(
         &mut self,
         completion: Completion,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         device: &mut dyn BlockDevice,
     ) -> Status {
         if completion.token.op == POLL {
@@ -425,7 +425,7 @@ impl Frontend for Fuse {
         self.status()
     }
 
-    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status {
+    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut dyn Ring) -> Status {
         let index = index_of(id);
         let Some(pending) = self.pending.get_mut(index as usize).and_then(Option::take) else {
             tracing::error!(index, "received a result for a request that is not in flight");
@@ -454,7 +454,7 @@ impl Frontend for Fuse {
         self.size = size;
     }
 
-    fn stop(&mut self, ring: &mut Ring) {
+    fn stop(&mut self, ring: &mut dyn Ring) {
         self.stopping = true;
         ring.cancel(Token { owner: self.owner, op: POLL });
     }

@@ -28,7 +28,7 @@ const SIZE: u64 = 16 << 20;
 /// A `Fuse` whose descriptor is one end of a datagram pair: like /dev/fuse, it preserves message boundaries.
 struct Kernel {
     fuse: Fuse,
-    ring: Ring,
+    ring: Uring,
     device: Recorder,
     socket: UnixDatagram,
 }
@@ -40,7 +40,7 @@ impl Kernel {
             end.set_nonblocking(true).unwrap();
         }
         let fuse = Fuse::new(7, Arc::new(OwnedFd::from(served)), "volume", SIZE);
-        Self { fuse, ring: Ring::new(4).unwrap(), device: Recorder::default(), socket }
+        Self { fuse, ring: Uring::new(4).unwrap(), device: Recorder::default(), socket }
     }
 
     /// Sends `opcode` and returns the errno or the body of the answer, if there was one.

@@ -150,8 +150,8 @@ impl NbdConnection {
     /// Whether the kernel has shut this connection down, so that buffered input must be dropped.
     /// One thread serves all connections of a volume, so a request submitted after this returned
     /// false precedes any retransmission of it.
-    fn is_abandoned(&self) -> bool {
-        self.kernel && hostio::net::is_shut_down(&*self.fd)
+    fn is_abandoned(&self, ring: &dyn Ring) -> bool {
+        self.kernel && ring.is_shut_down(&self.fd)
     }
 
     fn token(&self, op: u32) -> Token {
@@ -170,9 +170,9 @@ impl NbdConnection {
     }
 
     /// Consumes the received input, then submits the next receive.
-    fn advance(&mut self, ring: &mut Ring, device: &mut dyn BlockDevice) {
+    fn advance(&mut self, ring: &mut dyn Ring, device: &mut dyn BlockDevice) {
         if self.receiving.is_none() {
-            if self.have > 0 && !self.closing && self.is_abandoned() {
+            if self.have > 0 && !self.closing && self.is_abandoned(ring) {
                 self.abort();
             }
             if let Some(mut receive) = self.receive.take() {
@@ -341,7 +341,7 @@ impl NbdConnection {
 
     /// Submits a receive: directly into the current fragment during a payload, otherwise into the
     /// receive buffer.
-    fn submit_receive(&mut self, ring: &mut Ring) {
+    fn submit_receive(&mut self, ring: &mut dyn Ring) {
         if self.closing || self.receiving.is_some() {
             return;
         }
@@ -380,7 +380,7 @@ impl NbdConnection {
     }
 
     /// Submits all queued replies in one send.
-    fn flush(&mut self, ring: &mut Ring) {
+    fn flush(&mut self, ring: &mut dyn Ring) {
         if !self.sending && !self.out.is_empty() {
             self.sending = true;
             self.sent = std::mem::take(&mut self.queued);
@@ -389,13 +389,13 @@ impl NbdConnection {
         }
     }
 
-    /// Stops reading input. Outstanding replies are still sent, for up to [`LINGER_TIMEOUT`].
+    /// Stops reading input. Outstanding replies are still sent. [`Self::wind_down`] must follow.
     fn close(&mut self) {
         if self.closing {
             return;
         }
         self.closing = true;
-        self.deadline = Some(hostio::clock::boottime().after(LINGER_TIMEOUT));
+        self.deadline = None;
         if let Some(target) = self.incoming.as_mut().and_then(|incoming| incoming.target.take()) {
             let answer = self.requests.abandon_write(target.request, self.kernel, self.structured);
             if let Some(answer) = answer {
@@ -413,7 +413,11 @@ impl NbdConnection {
         self.queued = Replies::default();
     }
 
-    fn cancel_receive(&self, ring: &mut Ring) {
+    /// Ends the receive of a closing connection, and gives its replies [`LINGER_TIMEOUT`].
+    fn wind_down(&mut self, ring: &mut dyn Ring) {
+        if !self.dead && self.deadline.is_none() {
+            self.deadline = Some(ring.now().after(LINGER_TIMEOUT));
+        }
         if let Some(op) = self.receiving {
             ring.cancel(self.token(op));
         }
@@ -430,7 +434,7 @@ impl NbdConnection {
 }
 
 impl Frontend for NbdConnection {
-    fn start(&mut self, ring: &mut Ring) {
+    fn start(&mut self, ring: &mut dyn Ring) {
         self.flush(ring);
         self.submit_receive(ring);
     }
@@ -438,7 +442,7 @@ impl Frontend for NbdConnection {
     fn on_completion(
         &mut self,
         completion: Completion,
-        ring: &mut Ring,
+        ring: &mut dyn Ring,
         device: &mut dyn BlockDevice,
     ) -> Status {
         let ended = !matches!(completion.result, Ok(count) if count > 0);
@@ -455,7 +459,7 @@ impl Frontend for NbdConnection {
                     incoming.fragment = completion.buf;
                     incoming.filled += count;
                 }
-                if !self.closing && self.is_abandoned() {
+                if !self.closing && self.is_abandoned(ring) {
                     self.abort();
                 }
                 if !self.closing {
@@ -473,12 +477,12 @@ impl Frontend for NbdConnection {
         }
         self.advance(ring, device);
         if self.closing {
-            self.cancel_receive(ring);
+            self.wind_down(ring);
         }
         self.status()
     }
 
-    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut Ring) -> Status {
+    fn on_block_done(&mut self, id: IoId, result: BlockResult, ring: &mut dyn Ring) -> Status {
         if let Some(answer) = self.requests.done(index_of(id), result, self.structured) {
             self.answer(answer);
         }
@@ -490,9 +494,9 @@ impl Frontend for NbdConnection {
         self.export.size = size;
     }
 
-    fn stop(&mut self, ring: &mut Ring) {
+    fn stop(&mut self, ring: &mut dyn Ring) {
         self.close();
-        self.cancel_receive(ring);
+        self.wind_down(ring);
     }
 
     fn in_flight(&self) -> usize {
@@ -507,7 +511,7 @@ impl Frontend for NbdConnection {
         self.deadline
     }
 
-    fn tick(&mut self, now: Instant, ring: &mut Ring) {
+    fn tick(&mut self, now: Instant, ring: &mut dyn Ring) {
         if self.deadline.is_none_or(|deadline| now < deadline) {
             return;
         }
@@ -515,7 +519,7 @@ impl Frontend for NbdConnection {
             tracing::debug!(self.owner, "an NBD client took too long to negotiate");
         }
         self.abort();
-        self.cancel_receive(ring);
+        self.wind_down(ring);
         if self.sending {
             ring.cancel(self.token(SEND));
         }

@@ -28,7 +28,7 @@ impl BlockDevice for Recorder {
 /// A connection and its client in one thread: the client's socket never blocks the server.
 struct Pair {
     nbd: NbdConnection,
-    ring: Ring,
+    ring: Uring,
     device: Recorder,
     client: UnixStream,
     status: Status,
@@ -51,7 +51,7 @@ impl Pair {
         let export = Export { name: NAME.to_owned(), size: SIZE };
         let fd = Arc::new(OwnedFd::from(served));
         let mut nbd = make(3, fd, export, hostio::clock::boottime());
-        let mut ring = Ring::new(8).unwrap();
+        let mut ring = Uring::new(8).unwrap();
         nbd.start(&mut ring);
         let device = Recorder::default();
         Self { nbd, ring, device, client, status: Status::Open, answering: true }

@@ -2,7 +2,7 @@
 
 use frontend::{BlockDevice, Frontend, Fuse, Status, owner_of};
 use hostio::loopdev::LoopDevice;
-use hostio::{Completion, Fd, Op, Ring, Token, Waker};
+use hostio::{Completion, Fd, Op, Ring as _, Token, Uring, Waker};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{File, OpenOptions};
 use std::os::fd::OwnedFd;
@@ -171,7 +171,7 @@ impl Server {
         let (controls, received) = channel();
         let (ready, started) = channel();
         let thread = std::thread::spawn(move || {
-            let ring = Ring::new(256).unwrap();
+            let ring = Uring::new(256).unwrap();
             ready.send(ring.waker()).unwrap();
             Loop { ring, device, frontends: BTreeMap::new(), listener: None, next: 1 }
                 .run(&received);
@@ -225,7 +225,7 @@ impl Drop for Server {
 }
 
 struct Loop {
-    ring: Ring,
+    ring: Uring,
     device: MemDevice,
     frontends: BTreeMap<u32, Box<dyn Frontend>>,
     listener: Option<(Fd, Connect)>,

@@ -18,10 +18,8 @@ impl World {
     /// Called when the engine on node `n` sends `CloseEra` for `era`.
     pub(crate) fn check_era(&mut self, n: usize, volume: VolumeId, epoch: Epoch, era: Era) {
         let members = self.checks.isr.committed(volume, epoch);
-        let Some(eras) = self.data_mut(n).and_then(|data| data.volumes.get(&volume)) else {
-            return;
-        };
-        let lacking = members.into_iter().find(|replica| eras.eras.lacks(*replica, era));
+        let Some(watched) = self.watched(n, volume) else { return };
+        let lacking = members.into_iter().find(|replica| watched.eras.lacks(*replica, era));
         if let Some(replica) = lacking {
             self.violation(format!(
                 "eras: the engine of epoch {epoch} on node {} closes era {era:?} of {volume}, but {replica}, which is in the ISR, has not synced it",

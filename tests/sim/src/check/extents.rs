@@ -5,6 +5,7 @@
 //! a resync would usually repair such a block before a client reads it.
 //!
 //! Not checked:
+//! - data of another block in an encrypted run, which look like bit rot;
 //! - blocks with a known checksum, since reading them returns an error;
 //! - regions last written in a closed era, and blocks with injected bit rot;
 //! - replicas seeded from another volume, and the same block of a clone or its source, which have the
@@ -44,6 +45,7 @@ impl World {
                     let place = store.locate(info.replica, None, block * BLOCK).flatten();
                     let Some(at) = place.map(|place| place.offset) else { continue };
                     let Some(found) = disk.block(at) else { continue };
+                    let found = self.checks.encryption.plaintext(found, block as u32);
                     // Bit rot is not another owner's data.
                     let foreign =
                         inspect(found.as_slice(), self.checks.families[volume], block as u32)

@@ -49,12 +49,10 @@ impl World {
             return;
         }
         let has_unflushed = |index: usize| self.checks.blocks[index].has_unflushed_writes();
-        let Some(data) = self.nodes[n].process.as_ref().map(|process| &process.data) else {
-            return;
-        };
+        let Some(watched) = self.watched(n, volume) else { return };
         let mut staying = others.iter().filter(|(replica, _)| !leaves(replica));
         let confirmed = staying.any(|(replica, node)| {
-            let heard = data.heard(volume, *replica);
+            let heard = watched.heard(*replica);
             index(*node) == n || heard.is_some_and(|at| at + MAX_REPLY_AGE >= self.now)
         });
         if !confirmed && self.checks.volume(volume).is_some_and(has_unflushed) {
@@ -73,12 +71,12 @@ impl World {
         remove: &[ReplicaId],
         previous: Time,
     ) {
-        let Some(process) = &self.nodes[n].process else { return };
-        let Some(attached) = process.data.volumes.get(&volume) else { return };
-        let members = attached.engine.status().members;
+        let Some(watched) = self.watched(n, volume) else { return };
+        let Some(engine) = self.engine(n, volume) else { return };
+        let members = engine.status().members;
         let mut staying = members.iter().filter(|member| !remove.contains(&member.replica));
         let confirmed = staying.any(|member| {
-            index(member.node) == n || process.data.heard(volume, member.replica) >= Some(previous)
+            index(member.node) == n || watched.heard(member.replica) >= Some(previous)
         });
         if !confirmed {
             self.violation(format!("failures: node {} asks again to drop {remove:?}, but no other replica has answered since (R4)", n + 1));

@@ -26,7 +26,6 @@ mod state;
 pub use state::Isr;
 
 use crate::clock::{MS, SEC, Time};
-use crate::content::parse;
 use crate::counters::Counter;
 use crate::node::index;
 use crate::plan::Trigger;
@@ -399,7 +398,7 @@ impl World {
         let found = match &held {
             None => Ok(crate::content::Content::Whole(0)),
             Some(buf) if self.is_damaged(buf) => return,
-            Some(buf) => parse(buf.as_slice(), self.checks.families[volume], block),
+            Some(buf) => self.checks.encryption.parse(buf, self.checks.families[volume], block),
         };
         let result = found.and_then(|found| self.checks.blocks[volume].held(block, found));
         if let Err(text) = result {

@@ -197,7 +197,7 @@ impl World {
         let block = (offset / BLOCK) as u32;
         self.checks.last_copy.zeroed.insert(Place { volume: id, snapshot: None, block });
         let Some(volume) = self.checks.volume(id) else { return };
-        let Some(epoch) = self.attached_mut(n, id).map(|attached| attached.epoch) else { return };
+        let Some(epoch) = self.engine_epoch(n, id) else { return };
         let io = self.new_io_id();
         let sectors = (offset / SECTOR) as u32..((offset + BLOCK) / SECTOR) as u32;
         self.checks.blocks[volume].write_begins(io.0, sectors, true, epoch);

@@ -96,11 +96,11 @@ impl World {
 
     /// Called periodically for the engine of `volume` on node `n`.
     pub(crate) fn check_pause(&mut self, n: usize, volume: VolumeId) {
-        let process = self.nodes[n].process.as_ref().filter(|_| self.plan.theme == Theme::Hiccups);
-        let Some(attached) = process.and_then(|process| process.data.volumes.get(&volume)) else {
+        let Some(engine) = self.engine(n, volume).filter(|_| self.plan.theme == Theme::Hiccups)
+        else {
             return;
         };
-        let status = attached.engine.status();
+        let status = engine.status();
         let Some(pause) = status.pause.filter(|pause| pause.waited > LONGEST_SINGLE_STALL) else {
             return;
         };

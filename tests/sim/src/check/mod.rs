@@ -3,6 +3,7 @@
 mod attachments;
 pub mod blocks;
 pub mod bounds;
+pub(crate) mod engines;
 pub mod epochs;
 pub mod eras;
 pub mod extents;
@@ -20,6 +21,7 @@ pub mod snapshots;
 
 use crate::clock::Time;
 use crate::drive::DiskId;
+use crate::encryption::Encryption;
 use std::collections::BTreeMap;
 use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
@@ -46,6 +48,7 @@ pub struct Checks {
     /// For each volume, the index in the stamps of its blocks. A clone shares it with its source, and
     /// their writes are told apart by their numbers.
     pub(crate) families: Vec<u32>,
+    pub(crate) encryption: Encryption,
 }
 
 impl Checks {
@@ -55,7 +58,9 @@ impl Checks {
         let mut family = self.volumes.len() as u32;
         let mut blocks = blocks::Blocks::default();
         if let Some(snapshot) = record.source.and_then(|source| source.snapshot()) {
-            let Some((source, contents)) = self.snapshots.contents(snapshot, &self.families) else {
+            let Some((source, contents)) =
+                self.snapshots.contents(snapshot, &self.families, &self.encryption)
+            else {
                 return false;
             };
             family = self.families[source];

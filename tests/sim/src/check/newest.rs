@@ -15,7 +15,7 @@ mod state;
 
 pub use state::History;
 
-use crate::content::{Content, parse};
+use crate::content::Content;
 use crate::counters::Counter;
 use crate::node::index;
 use crate::rng::Rng;
@@ -109,14 +109,8 @@ impl World {
             Attachment::Attached { node, .. } => Some(node),
             Attachment::Attaching { .. } | Attachment::Detached => None,
         };
-        let mut daemons = self.nodes.iter().filter_map(|node| node.process.as_ref());
-        let served = daemons.any(|daemon| {
-            daemon
-                .data
-                .volumes
-                .get(&record.volume)
-                .is_some_and(|attached| attached.engine.is_active())
-        });
+        let mut engines = (0..self.nodes.len()).filter_map(|n| self.engine(n, record.volume));
+        let served = engines.any(engine::Engine::is_active);
         if state.has_live_replica(record)
             || served
             || attached.is_some_and(|node| !state.is_down(node))
@@ -182,9 +176,10 @@ impl World {
             u64::from(block) * BLOCK,
         )? {
             None => Some((block, Content::Whole(0))),
-            Some(buf) => {
-                Some((block, parse(buf.as_slice(), self.checks.families[volume], block).ok()?))
-            }
+            Some(buf) => Some((
+                block,
+                self.checks.encryption.parse(&buf, self.checks.families[volume], block).ok()?,
+            )),
         };
         self.checks.blocks[volume].written().map(content).collect()
     }

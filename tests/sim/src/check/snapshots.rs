@@ -16,7 +16,6 @@ mod state;
 
 pub use state::Snapshots;
 
-use crate::content::parse;
 use crate::counters::Counter;
 use crate::node::index;
 use crate::world::World;
@@ -61,7 +60,9 @@ impl World {
                 }
                 let found = match &held {
                     None => Ok(crate::content::Content::Whole(0)),
-                    Some(buf) => parse(buf.as_slice(), self.checks.families[volume], *block),
+                    Some(buf) => {
+                        self.checks.encryption.parse(buf, self.checks.families[volume], *block)
+                    }
                 };
                 newest = found.iter().flat_map(|content| content.sectors()).fold(newest, u64::max);
                 let result = found.and_then(|found| self.checks.blocks[volume].held(*block, found));
@@ -178,9 +179,10 @@ impl World {
             return blocks.rewind();
         };
         let content = |block: u32| match taken.blocks.get(&block) {
-            Some(Some(buf)) => {
-                Some((block, parse(buf.as_slice(), self.checks.families[volume], block).ok()?))
-            }
+            Some(Some(buf)) => Some((
+                block,
+                self.checks.encryption.parse(buf, self.checks.families[volume], block).ok()?,
+            )),
             None if !taken.complete => None,
             _ => Some((block, crate::content::Content::Whole(0))),
         };

@@ -1,12 +1,13 @@
 //! The block devices of all hosts, with what the fd store keeps about them.
 
+use super::nbd::Driver;
 use crate::node::Death;
-use core::ops::Range;
+use data::WriteBackLog;
 use std::collections::{BTreeMap, BTreeSet};
-use types::{EngineInstance, Epoch, IoId, VolumeId};
+use types::{EngineInstance, Epoch, VolumeId};
 
 /// A block device, which may outlive its daemon (R14).
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct KernelDevice {
     /// The epoch in which it was last served.
     pub(crate) epoch: Epoch,
@@ -22,10 +23,9 @@ pub(crate) struct KernelDevice {
     pub(super) served: bool,
     /// Whether the fd store has it.
     pub(super) preserved: bool,
-    /// The requests that the daemon has fetched and not answered.
-    pub(super) fetched: BTreeSet<IoId>,
-    /// The slots of the write-back log.
-    pub(super) unreplicated: BTreeMap<usize, Range<u64>>,
+    /// Its connection to the running daemon.
+    pub(super) driver: Option<Driver>,
+    pub(super) write_back_log: Option<WriteBackLog>,
 }
 
 /// The devices, by node index and volume.
@@ -35,31 +35,6 @@ pub(crate) struct Table(pub(super) BTreeMap<(usize, VolumeId), KernelDevice>);
 impl Table {
     pub(crate) fn get(&self, n: usize, volume: VolumeId) -> Option<&KernelDevice> {
         self.0.get(&(n, volume))
-    }
-
-    /// Returns whether the daemon fetches this request now.
-    pub(crate) fn submit(&mut self, n: usize, volume: VolumeId, id: IoId) -> bool {
-        let served = self.0.get_mut(&(n, volume)).filter(|device| device.served);
-        served.is_some_and(|device| device.fetched.insert(id))
-    }
-
-    pub(crate) fn complete(&mut self, n: usize, volume: VolumeId, id: IoId) {
-        if let Some(device) = self.0.get_mut(&(n, volume)) {
-            device.fetched.remove(&id);
-        }
-    }
-
-    /// Carries out an [`engine::Output::Unreplicated`].
-    pub(crate) fn log_write_back(
-        &mut self,
-        n: usize,
-        volume: VolumeId,
-        slot: usize,
-        bytes: Range<u64>,
-    ) {
-        if let Some(device) = self.0.get_mut(&(n, volume)) {
-            device.unreplicated.insert(slot, bytes);
-        }
     }
 
     /// Records that `engine` is active in `epoch`, on any node.
@@ -96,6 +71,7 @@ impl Table {
                 return true;
             }
             device.served = false;
+            device.driver = None;
             death == Death::Kill && device.preserved
         });
     }

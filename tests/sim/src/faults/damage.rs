@@ -100,11 +100,23 @@ impl World {
         true
     }
 
+    /// Sometimes lets a read fail once, which a local engine has just sent to `replica`. The engine then
+    /// turns to a replica that may lack an acknowledged write (R28).
+    pub(crate) fn weaken_block(&mut self, n: usize, replica: ReplicaId, offset: u64) {
+        if self.healing || !self.rng.one_in(4) {
+            return;
+        }
+        self.weak_block = self.disks(n).find_map(|at| {
+            let place = self.store(at)?.locate(replica, None, offset)??;
+            Some((at, place.offset))
+        });
+    }
+
     /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot
     /// detect it (docs/reliability.md).
     pub(crate) fn repair_unverified(&mut self, at: DiskId) {
         let Node { process: Some(process), drives, .. } = &mut self.nodes[at.node] else { return };
-        let Some(store) = process.data.pools[at.number].open() else { return };
+        let Some(store) = process.threads.store(at.number) else { return };
         for Rotten { good, bad, .. } in self.corrupted.iter().filter(|rotten| rotten.disk == at) {
             drives[at.number]
                 .disk

@@ -27,10 +27,10 @@ impl World {
     }
 
     /// Whether a resync has ended with the advice to use `accept-loss --force`.
-    fn waits_for_administrator(&mut self, record: &Volume) -> bool {
+    fn waits_for_administrator(&self, record: &Volume) -> bool {
         let node = record.attachment.attached_node();
-        let attached = node.and_then(|node| self.attached_mut(index(node), record.volume));
-        let members = attached.map(|attached| attached.engine.status().members).unwrap_or_default();
+        let engine = node.and_then(|node| self.engine(index(node), record.volume));
+        let members = engine.map(|engine| engine.status().members).unwrap_or_default();
         members.iter().any(|member| member.last_error.contains("accept-loss --force"))
     }
 

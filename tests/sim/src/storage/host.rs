@@ -1,8 +1,10 @@
 //! The daemon's side of its simulated disks. It queues requests, because the disks belong to the world.
 
 use crate::drive::BootFile;
+use crate::threads::new_descriptor;
 use control::{Gauge, RecoveredPool, Space, Storage};
-use data::PoolError;
+use data::{OpenPool, PoolDevice, PoolError};
+use hostio::Fd;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -19,7 +21,6 @@ type Answer<T> = oneshot::Sender<Result<T, OpenError>>;
 pub enum Request {
     Identify(Answer<PoolId>),
     Open { pool: PoolId, boot: BootId, answer: Answer<Box<Store>> },
-    Serve(Box<Store>),
     Format { pool: PoolId, answer: Answer<()> },
     Erase(Answer<()>),
     Size(Answer<Option<u64>>),
@@ -62,6 +63,27 @@ impl Gauge for DiskHandle {
     }
 }
 
+/// A disk as its data thread sees it.
+#[derive(Debug)]
+struct Device {
+    fd: Fd,
+    boot_file: BootFile,
+}
+
+impl PoolDevice for Device {
+    fn fd(&self) -> Fd {
+        Fd::clone(&self.fd)
+    }
+
+    fn may_zero_range(&self) -> bool {
+        true
+    }
+
+    fn forget_boot(&self) {
+        self.boot_file.remove();
+    }
+}
+
 /// The [`Storage`] of one daemon. Each disk has one path, and no filesystem is simulated.
 pub(super) struct Host {
     /// By disk number.
@@ -92,13 +114,15 @@ impl Storage for Host {
     ) -> Result<RecoveredPool, PoolError> {
         let disk = self.disk(path)?;
         let mut store = disk.call(|answer| Request::Open { pool, boot, answer }).await?;
+        let boot_file = self.boot_files[disk.number].clone();
+        let device = Device { fd: Fd::new(new_descriptor()), boot_file };
         Ok(RecoveredPool {
             stats: store.stats(),
-            gauge: Arc::new(disk.clone()),
+            gauge: Arc::new(disk),
             catalog: store.catalog().to_vec(),
-            serve: Box::new(move |_, refuse_new_epochs| {
+            serve: Box::new(move |thread, refuse_new_epochs| {
                 store.refuse_new_epochs(refuse_new_epochs);
-                disk.send(Request::Serve(store));
+                thread.serve_pool(OpenPool::new(device, store));
             }),
         })
     }

@@ -3,6 +3,7 @@
 
 use super::*;
 use credentials::CertificateAuthority;
+use hostio::Uring;
 use std::net::TcpListener;
 use std::time::Duration;
 use types::ClusterId;
@@ -24,7 +25,7 @@ fn frame(seq: u64) -> Frame {
 }
 
 /// Returns node 1 (the client) and node 2 (the server).
-fn pair(ring: &mut Ring) -> [Conn; 2] {
+fn pair(ring: &mut Uring) -> [Conn; 2] {
     let ca = CertificateAuthority::new(ClusterId::default()).unwrap();
     let end = |index: usize, fd: Fd, purpose, to| {
         setsockopt(&fd, sockopt::SndBuf, &(128 << 10)).unwrap();
@@ -43,7 +44,7 @@ fn pair(ring: &mut Ring) -> [Conn; 2] {
 }
 
 /// Waits for the ring once, and checks that each end receives its frames in order.
-fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
+fn turn(ring: &mut Uring, ends: &mut [Conn], received: &mut [u64]) {
     for end in ends.iter_mut() {
         end.flush(ring);
         end.receive(ring);
@@ -68,7 +69,7 @@ fn turn(ring: &mut Ring, ends: &mut [Conn], received: &mut [u64]) {
 /// Each end receives both forms of KeyUpdate: the request, and the reply that requests nothing.
 #[test]
 fn frames_survive_key_updates() {
-    let ring = &mut Ring::new(16).unwrap();
+    let ring = &mut Uring::new(16).unwrap();
     let mut ends = pair(ring);
     let mut received = [0; 2];
     for first in (0..FRAMES).step_by(BURST as usize) {
@@ -96,7 +97,7 @@ fn frames_survive_key_updates() {
 
 #[test]
 fn short_queue_is_sent_directly_and_long_queue_in_batches() {
-    let ring = &mut Ring::new(16).unwrap();
+    let ring = &mut Uring::new(16).unwrap();
     let (near, _far) = std::os::unix::net::UnixStream::pair().unwrap();
     let mut conn = Conn::new(0, Fd::new(near.into()), Purpose::Sealer(0), Instant(0));
     for (frames, left) in [(BATCH, 0), (2 * BATCH, BATCH)] {
@@ -113,7 +114,7 @@ fn rejected_peer_keeps_its_address_until_reported_and_gets_an_alert() {
     use std::io::{Read as _, Write as _};
     /// The TLS record type of an alert.
     const ALERT: u8 = 21;
-    let ring = &mut Ring::new(16).unwrap();
+    let ring = &mut Uring::new(16).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let mut peer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let own = CertificateAuthority::new(ClusterId::default()).unwrap();

@@ -1,6 +1,7 @@
 //! The contents of each snapshot when it was taken.
 
-use crate::content::{Content, parse};
+use crate::content::Content;
+use crate::encryption::Encryption;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{Buf, ReplicaId, SnapshotId, VolumeId};
 
@@ -22,13 +23,14 @@ impl Snapshots {
         &self,
         snapshot: SnapshotId,
         families: &[u32],
+        encryption: &Encryption,
     ) -> Option<(usize, Vec<(u32, Content)>)> {
         let taken = self.taken.get(&snapshot).filter(|taken| taken.complete)?;
         let mut contents = Vec::new();
         for (block, held) in &taken.blocks {
             if let Some(buf) = held {
                 contents
-                    .push((*block, parse(buf.as_slice(), families[taken.volume], *block).ok()?));
+                    .push((*block, encryption.parse(buf, families[taken.volume], *block).ok()?));
             }
         }
         Some((taken.volume, contents))

@@ -1,7 +1,7 @@
 //! The state of one in-flight operation. A slot keeps all memory that the kernel may access alive
 //! and at a fixed address.
 
-use super::op::{Completion, Fd, Op, Token};
+use crate::ring::{Completion, Fd, Op, Token};
 use io_uring::{opcode, squeue, types as ring};
 use nix::libc;
 use nix::sys::socket::{SockaddrLike, SockaddrStorage};

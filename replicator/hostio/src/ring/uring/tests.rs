@@ -7,7 +7,7 @@ use types::Buf;
 
 const T: Token = Token { owner: 1, op: 1 };
 
-fn one(ring: &mut Ring) -> Completion {
+fn one(ring: &mut Uring) -> Completion {
     let mut out = Vec::new();
     let deadline = Instant::now() + Duration::from_secs(10);
     while out.is_empty() && Instant::now() < deadline {
@@ -17,7 +17,7 @@ fn one(ring: &mut Ring) -> Completion {
     out.remove(0)
 }
 
-fn many(ring: &mut Ring, count: usize) -> Vec<Completion> {
+fn many(ring: &mut Uring, count: usize) -> Vec<Completion> {
     let mut out = Vec::new();
     let deadline = Instant::now() + Duration::from_secs(10);
     while out.len() < count && Instant::now() < deadline {
@@ -40,7 +40,7 @@ fn file(len: u64) -> Fd {
 
 #[test]
 fn a_file_is_written_synced_zeroed_and_read_back() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let fd = file(64 << 10);
     let data = Buf::copy_of(&[7; 16384]);
     ring.submit(T, Op::WriteAt { fd: fd.clone(), offset: 4096, data, dsync: true });
@@ -59,7 +59,7 @@ fn a_file_is_written_synced_zeroed_and_read_back() {
 
 #[test]
 fn a_read_past_the_end_is_short_and_errors_keep_their_errno() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let fd = file(5000);
     ring.submit(T, Op::ReadAt { fd, offset: 4096, buf: BufMut::with_len(4096) });
     assert_eq!(one(&mut ring).result, Ok(904));
@@ -76,7 +76,7 @@ fn a_read_past_the_end_is_short_and_errors_keep_their_errno() {
 
 #[test]
 fn more_operations_than_entries_all_complete_once() {
-    let mut ring = Ring::new(4).unwrap();
+    let mut ring = Uring::new(4).unwrap();
     let fd = file(0);
     for op in 0..500u32 {
         let data = Buf::copy_of(&[op as u8; 512]);
@@ -97,7 +97,7 @@ fn more_operations_than_entries_all_complete_once() {
 
 #[test]
 fn a_long_send_is_resumed_until_all_is_sent_in_order() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let (fd, mut peer) = pair();
     // More buffers than one sendmsg takes and far more bytes than the socket holds.
     let bufs: Vec<Buf> = (0..3000u32).map(|i| Buf::copy_of(&[i as u8; 1500])).collect();
@@ -115,7 +115,7 @@ fn a_long_send_is_resumed_until_all_is_sent_in_order() {
 
 #[test]
 fn recv_returns_available_bytes_or_waits_for_all() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let (fd, mut peer) = pair();
     std::io::Write::write_all(&mut peer, b"abc").unwrap();
     let buf = BufMut::zeroed(8);
@@ -139,7 +139,7 @@ fn recv_returns_available_bytes_or_waits_for_all() {
 
 #[test]
 fn accept_and_connect_complete() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("s");
     let listener: Fd = Arc::new(OwnedFd::from(UnixListener::bind(&path).unwrap()));
@@ -163,7 +163,7 @@ fn accept_and_connect_complete() {
 
 #[test]
 fn a_send_to_a_closed_peer_is_an_error_not_a_signal() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let (fd, peer) = pair();
     drop(peer);
     ring.submit(T, Op::Send { fd, bufs: vec![Buf::zeroed(10)] });
@@ -172,7 +172,7 @@ fn a_send_to_a_closed_peer_is_an_error_not_a_signal() {
 
 #[test]
 fn poll_sees_readiness() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let (fd, mut peer) = pair();
     ring.submit(T, Op::PollIn { fd });
     let mut out = Vec::new();
@@ -184,7 +184,7 @@ fn poll_sees_readiness() {
 
 #[test]
 fn cancel_affects_only_its_token() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let (a, mut peer_a) = pair();
     let (b, _peer_b) = pair();
     let other = Token { owner: 1, op: 2 };
@@ -208,7 +208,7 @@ fn cancel_affects_only_its_token() {
 
 #[test]
 fn a_wake_from_another_thread_ends_the_wait_and_is_not_lost() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let waker = ring.waker();
     let mut out = Vec::new();
     for early in [true, false] {
@@ -246,7 +246,7 @@ fn dropping_a_ring_cancels_its_operations() {
     let (fd, peer) = pair();
     let written = file(0);
     {
-        let mut ring = Ring::new(4).unwrap();
+        let mut ring = Uring::new(4).unwrap();
         for op in 0..64 {
             let fd = fd.clone();
             let buf = BufMut::with_len(4096);
@@ -290,7 +290,7 @@ fn file_io_is_retried_once_after_eagain() {
 /// The retry after EAGAIN runs on a kernel worker.
 #[test]
 fn retried_file_io_completes_on_a_kernel_worker() {
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let fd = file(4096);
     for op in [
         Op::WriteAt { fd: fd.clone(), offset: 0, data: Buf::copy_of(&[7; 4096]), dsync: true },
@@ -313,7 +313,7 @@ fn ring_sends_what_send_at_once_left_over() {
     use std::io::Read;
     let long: Vec<u8> = (0..4 << 20).map(|at: u32| (at % 251) as u8).collect();
     for parts in [&[&long[..]][..], &[b"head", &long, b"tail"]] {
-        let mut ring = Ring::new(8).unwrap();
+        let mut ring = Uring::new(8).unwrap();
         let (fd, mut there) = pair();
         let mut bufs = vec![Buf::copy_of(b"short")];
         crate::net::send_at_once(&fd, &mut bufs);
@@ -337,7 +337,7 @@ fn ring_sends_what_send_at_once_left_over() {
 #[test]
 fn spin_returns_on_timeout_or_completion() {
     use std::io::Write;
-    let mut ring = Ring::new(8).unwrap();
+    let mut ring = Uring::new(8).unwrap();
     let mut out = Vec::new();
     let (fd, mut there) = pair();
     ring.submit(T, Op::Recv { fd, buf: BufMut::with_len(8), start: 0, all: false });
@@ -350,7 +350,7 @@ fn spin_returns_on_timeout_or_completion() {
 
 #[test]
 fn a_ring_that_sleeps_in_poll_completes_without_being_entered() {
-    let mut ring = Ring::for_kernel(2, false).unwrap();
+    let mut ring = Uring::for_kernel(2, false).unwrap();
     let (fd, peer) = pair();
     ring.submit(T, Op::PollIn { fd });
     ring.wait(Some(Duration::ZERO), &mut Vec::new()).unwrap();
@@ -380,7 +380,7 @@ fn an_idle_ring_is_not_in_iowait() {
             let (fd, peer) = pair();
             let (idle, is_idle) = std::sync::mpsc::channel();
             let thread = std::thread::spawn(move || {
-                let ring = if old_kernel { Ring::for_kernel(2, false) } else { Ring::new(2) };
+                let ring = if old_kernel { Uring::for_kernel(2, false) } else { Uring::new(2) };
                 let mut ring = ring.unwrap();
                 let mut out = Vec::new();
                 ring.submit(T, Op::ReadAt { fd: file(1), offset: 0, buf: BufMut::with_len(1) });

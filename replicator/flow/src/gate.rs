@@ -74,6 +74,7 @@ enum Kind {
     Other,
 }
 
+/// How a request was classified when it arrived.
 #[derive(Clone, Copy)]
 struct Label {
     class: Class,
@@ -86,17 +87,49 @@ struct Label {
 }
 
 impl Label {
+    /// The label of a request that counts against no limit.
+    const fn free(class: Class, kind: Kind) -> Self {
+        Self { class, kind, cost: 0, small: false, excess: false }
+    }
+
     fn background_cost(self) -> u64 {
         if self.class == Class::Queued(Lane::Background) { self.cost } else { 0 }
     }
 }
 
+/// A request that has passed the gate and is unanswered.
+struct Passed {
+    label: Label,
+    at: Instant,
+    /// See [`Answered::in_flight`].
+    in_flight: u64,
+}
+
+/// The cost of unanswered requests. The small lane has one limit, and the other two share another.
+#[derive(Default)]
+struct InFlight {
+    small: u64,
+    large: u64,
+}
+
+impl InFlight {
+    /// The cost that shares its limit with requests in `lane`.
+    fn of(&self, lane: Lane) -> u64 {
+        if lane == Lane::Small { self.small } else { self.large }
+    }
+
+    /// The cost to which a request of `class` adds.
+    fn of_class(&mut self, class: Class) -> &mut u64 {
+        if class == Class::Queued(Lane::Small) { &mut self.small } else { &mut self.large }
+    }
+}
+
 #[derive(Default)]
 struct Link {
-    /// By sequence number, with the time and [`Answered::in_flight`] at which each passed.
-    passed: BTreeMap<u64, (Label, Instant, u64)>,
-    /// The cost of `passed`, indexed by [`limit_of`].
-    in_flight: [u64; 2],
+    /// By sequence number.
+    passed: BTreeMap<u64, Passed>,
+    /// The cost of `passed`.
+    in_flight: InFlight,
     /// Unanswered foreground requests of at most [`SMALL`] bytes, in any lane.
     small: u32,
     /// The reads among them.
@@ -111,22 +144,22 @@ struct Link {
 }
 
 impl Link {
+    /// Classifies a request that has just arrived.
     fn label(&mut self, request: &Request, background: bool) -> Label {
-        let free = |class, kind| Label { class, kind, cost: 0, small: false, excess: false };
         let (kind, len) = match request {
-            Request::Ping { .. } => return free(Class::Urgent, Kind::Other),
+            Request::Ping { .. } => return Label::free(Class::Urgent, Kind::Other),
             Request::Flush => {
                 self.unflushed = 0;
-                return free(Class::Immediate, Kind::Flush);
+                return Label::free(Class::Immediate, Kind::Flush);
             }
             Request::OrderedFlush if planted(Bug::UnorderedFlush) => {
-                return free(Class::Immediate, Kind::Flush);
+                return Label::free(Class::Immediate, Kind::Flush);
             }
             // It covers acknowledged writes (R29), and those are never background work. A commit
             // would otherwise wait for a scrub or a move that is being paced for its sake.
             Request::OrderedFlush => {
                 self.unflushed = 0;
-                return free(Class::ForegroundBarrier, Kind::Flush);
+                return Label::free(Class::ForegroundBarrier, Kind::Flush);
             }
             Request::SyncPoint { .. }
             | Request::PrepareSnapshot
@@ -136,7 +169,7 @@ impl Link {
             | Request::Changed { .. }
             | Request::Differences { .. }
             | Request::Allocated { .. }
-            | Request::Close { clean: false } => return free(Class::Immediate, Kind::Other),
+            | Request::Close { clean: false } => return Label::free(Class::Immediate, Kind::Other),
             Request::Write { data, .. } => (Kind::Write, data.len() as u64),
             // These mostly change metadata, whatever their length.
             Request::Discard { len, .. } | Request::WriteZeroes { len, .. } => {
@@ -151,8 +184,13 @@ impl Link {
             Request::Hash { len, .. } | Request::HashSnapshot { len, .. } => {
                 (Kind::Read, (*len).min(types::MAX_IO))
             }
-            _ => return free(Class::Barrier, Kind::Other),
+            _ => return Label::free(Class::Barrier, Kind::Other),
         };
+        self.label_io(kind, len, background)
+    }
+
+    /// Chooses the lane of a read or write of `len` bytes, and counts it if it is small.
+    fn label_io(&mut self, kind: Kind, len: u64, background: bool) -> Label {
         let cost = len.max(MIN_COST);
         let small = len <= SMALL && !background;
         self.small += u32::from(small);
@@ -172,6 +210,8 @@ impl Link {
         Label { class: Class::Queued(lane), kind, cost, small, excess: false }
     }
 
+    /// Notes a reply that `took` this long, and returns the interaction that it completes with its
+    /// latency. The latency of a commit is that of its slowest write plus that of its flush.
     fn interaction(
         &mut self,
         now: Instant,
@@ -203,18 +243,13 @@ impl Link {
     }
 }
 
-/// The small lane has one limit, and the other two share another.
-fn limit_of(class: Class) -> usize {
-    usize::from(class == Class::Queued(Lane::Small))
-}
-
 /// The requests of many links to one store.
 #[derive(Default)]
 pub struct Gate {
     queue: FairQueue<(Submission, Label)>,
     links: BTreeMap<u64, Link>,
-    /// Indexed by [`limit_of`].
-    in_flight: [u64; 2],
+    /// The sum over all links.
+    in_flight: InFlight,
     /// The part of `in_flight` that is background work.
     background: u64,
     /// When a large request was last answered, or was the only one to have passed.
@@ -242,18 +277,7 @@ impl Gate {
     ) -> Option<(Submission, Class, u64)> {
         let (submission, label) = match self.queue.pop_ready() {
             Some((_, ready)) => ready,
-            None => {
-                let fits = |lane| self.in_flight[limit_of(Class::Queued(lane))] < limit;
-                let stalled = now >= self.progress.after(STALL_TIMEOUT);
-                let idle = |lane, id| self.links[&id].in_flight[limit_of(Class::Queued(lane))] == 0;
-                let (lane, id, (_, label)) = self.queue.turn(
-                    |lane| open(lane) && (fits(lane) || stalled),
-                    |lane, id| fits(lane) || idle(lane, id),
-                )?;
-                label.excess = !fits(lane);
-                let cost = label.cost;
-                self.queue.served(lane, id, cost, true)?
-            }
+            None => self.pop_queued(now, limit, open)?,
         };
         if !self.is_busy() {
             self.progress = now;
@@ -261,24 +285,44 @@ impl Gate {
         // A peer that repeats a sequence number must not leak the window.
         self.answered(now, submission.link, submission.seq);
         let link = self.links.get_mut(&submission.link)?;
-        let index = limit_of(label.class);
-        link.in_flight[index] += label.cost;
-        self.in_flight[index] += label.cost;
+        *link.in_flight.of_class(label.class) += label.cost;
+        let in_flight = self.in_flight.of_class(label.class);
+        *in_flight += label.cost;
         self.background += label.background_cost();
-        link.passed.insert(submission.seq, (label, now, self.in_flight[index]));
+        link.passed.insert(submission.seq, Passed { label, at: now, in_flight: *in_flight });
         Some((submission, label.class, label.cost))
+    }
+
+    /// Takes the request whose turn it is, from the lanes that are `open` and below `limit`. During a
+    /// [stall](STALL_TIMEOUT), a link with nothing in flight may exceed the limit.
+    fn pop_queued(
+        &mut self,
+        now: Instant,
+        limit: u64,
+        open: impl Fn(Lane) -> bool,
+    ) -> Option<(Submission, Label)> {
+        let stalled = now >= self.progress.after(STALL_TIMEOUT);
+        let (lane, id, (_, label)) = self.queue.turn(
+            |lane| open(lane) && (self.in_flight.of(lane) < limit || stalled),
+            |lane, id| self.in_flight.of(lane) < limit || self.links[&id].in_flight.of(lane) == 0,
+        )?;
+        label.excess = self.in_flight.of(lane) >= limit;
+        let cost = label.cost;
+        // A gate does not cut requests.
+        let finished = true;
+        self.queue.served(lane, id, cost, finished)
     }
 
     /// Records a reply. Returns `None` if it answers no request that has passed.
     pub fn answered(&mut self, now: Instant, link: u64, seq: u64) -> Option<Answered> {
         let link = self.links.get_mut(&link)?;
-        let (label, passed, in_flight) = link.passed.remove(&seq)?;
+        let Passed { label, at, in_flight } = link.passed.remove(&seq)?;
         let Label { class, cost, .. } = label;
-        let took = now.since(passed);
+        let took = now.since(at);
         link.small -= u32::from(label.small);
         link.small_reads -= u32::from(label.small && label.kind == Kind::Read);
-        link.in_flight[limit_of(class)] -= cost;
-        self.in_flight[limit_of(class)] -= cost;
+        *link.in_flight.of_class(class) -= cost;
+        *self.in_flight.of_class(class) -= cost;
         self.background -= label.background_cost();
         if matches!(class, Class::Queued(Lane::Bulk | Lane::Background)) && !label.excess {
             self.progress = now;
@@ -296,11 +340,10 @@ impl Gate {
     pub fn remove(&mut self, link: u64) {
         self.queue.remove(link);
         let Some(link) = self.links.remove(&link) else { return };
-        for (total, own) in self.in_flight.iter_mut().zip(link.in_flight) {
-            *total -= own;
-        }
-        for (label, ..) in link.passed.values() {
-            self.background -= label.background_cost();
+        self.in_flight.small -= link.in_flight.small;
+        self.in_flight.large -= link.in_flight.large;
+        for passed in link.passed.values() {
+            self.background -= passed.label.background_cost();
         }
     }
 
@@ -311,7 +354,7 @@ impl Gate {
 
     /// Whether bulk or background requests have passed and are unanswered.
     pub(crate) fn is_busy(&self) -> bool {
-        self.in_flight[0] > 0
+        self.in_flight.large > 0
     }
 
     pub(crate) fn is_waiting(&self, lane: Lane) -> bool {

@@ -22,6 +22,7 @@ mod budget;
 mod congestion;
 mod duty_cycle;
 mod gate;
+mod markers;
 mod pacer;
 mod path;
 mod pool;

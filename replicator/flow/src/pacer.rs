@@ -4,6 +4,10 @@
 //! all of them. If bulk work takes a share *u* of the disk's time, back-to-back commits take
 //! 1 / (1 − *u*) times as long as alone. The pacer therefore steers the rate until commits take
 //! [`SLOWDOWN`] times their undisturbed latency, which needs no knowledge of the disk's speed.
+//!
+//! The undisturbed latency is the *baseline*. If bulk work leaves no gap in which to measure it, the
+//! pacer makes a *pause*. Outside pauses, latencies are averaged over a *step*, after which the rate
+//! is adjusted.
 
 use crate::batch::Batches;
 use crate::gate::Interaction;
@@ -15,8 +19,10 @@ use types::Instant;
 const SLOWDOWN: f64 = 3.8;
 /// Pauses between commits leave time for bulk work, and lower the goal down to this factor.
 const MIN_SLOWDOWN: f64 = 2.6;
-/// Commits and reads that are faster than this never slow bulk work down.
-const MIN_GOALS: [Duration; 2] = [Duration::from_millis(5), Duration::from_millis(20)];
+/// Commits that are faster than this never slow bulk work down.
+const MIN_COMMIT_GOAL: Duration = Duration::from_millis(5);
+/// Reads that are faster than this never slow bulk work down.
+const MIN_READ_GOAL: Duration = Duration::from_millis(20);
 /// The undisturbed latency that is assumed until it has been measured.
 const DEFAULT_BASELINE: Duration = Duration::from_millis(10);
 /// The baseline is the median of this many undisturbed latencies.
@@ -34,6 +40,12 @@ const STEP_INTERVAL: Duration = Duration::from_millis(10);
 const DISTANCE_GAIN: f64 = 0.12;
 /// How strongly the rate reacts to a change of the latency.
 const RISE_GAIN: f64 = 0.35;
+/// The first limit is this fraction of the rate that bulk work had without one.
+const FIRST_RATE_FACTOR: f64 = 0.7;
+/// The disk is overloaded if two steps in a row have this many times the latency of the goal.
+const OVERLOAD: f64 = 1.9;
+/// An overload cuts the rate to this fraction of what bulk work achieved.
+const OVERLOAD_RATE_FACTOR: f64 = 0.85;
 /// The lowest rate to which bulk work is limited, in bytes per second.
 const MIN_RATE: f64 = 2e6;
 /// A token bucket catches up this much after a late timer.
@@ -66,6 +78,23 @@ struct Step {
     samples: u32,
 }
 
+/// A pause of bulk work, in which the baseline is measured.
+#[derive(Clone, Copy)]
+struct Pause {
+    /// When it ends at the latest.
+    until: Instant,
+    /// It ends sooner after this many more undisturbed latencies.
+    samples_left: usize,
+}
+
+/// The circumstances of the last measurement of the baseline.
+#[derive(Clone, Copy)]
+struct Measured {
+    at: Instant,
+    /// [`Pacer::rate`] at that time.
+    rate: Option<f64>,
+}
+
 #[derive(Default)]
 pub(crate) struct Pacer {
     /// In bytes per second; `None` while bulk work is not limited.
@@ -74,21 +103,21 @@ pub(crate) struct Pacer {
     batches: Batches,
     step: Step,
     /// The mean latency of the previous step, in seconds.
-    previous: f64,
+    previous_latency: f64,
     /// Consecutive steps in which bulk work waited although the latency was far below its goal.
     calm_steps: u32,
     /// Undisturbed latencies, newest first; indexed by [`Interaction`].
     baselines: [VecDeque<Duration>; 2],
-    /// When the baseline was last measured, and the rate at that time.
-    measured: Option<(Instant, Option<f64>)>,
-    /// When the pause ends at the latest, and how many latencies it still needs.
-    pause: Option<(Instant, usize)>,
+    measured: Option<Measured>,
+    pause: Option<Pause>,
     last_commit: Option<Instant>,
     /// When the previous interaction began.
     last_began: Instant,
     /// When the previous interaction ended.
     last_ended: Instant,
+    /// When the disk was last seen with bulk work.
     last_bulk: Option<Instant>,
+    /// When bulk work last had to wait, or the rate was last set.
     last_wait: Instant,
 }
 
@@ -98,7 +127,7 @@ impl Pacer {
         self.bucket
             .opens()
             .max(self.batches.opens())
-            .max(self.pause.map_or(Instant(0), |(until, _)| until))
+            .max(self.pause.map_or(Instant(0), |pause| pause.until))
     }
 
     /// Records that bulk work is waiting for [`Self::opens`].
@@ -130,7 +159,7 @@ impl Pacer {
 
     /// Whether commits are running, and are too fast for the pacer to protect.
     fn has_fast_commits(&self, now: Instant) -> bool {
-        self.has_commits(now) && self.baseline(Interaction::Commit) < MIN_GOALS[0] / 2
+        self.has_commits(now) && self.baseline(Interaction::Commit) < MIN_COMMIT_GOAL / 2
     }
 
     fn has_commits(&self, now: Instant) -> bool {
@@ -155,7 +184,7 @@ impl Pacer {
         let began = Instant(now.0.saturating_sub(latency.as_nanos() as u64));
         let previous_began = core::mem::replace(&mut self.last_began, began);
         let previous_ended = core::mem::replace(&mut self.last_ended, now);
-        if self.pause.is_some_and(|(until, _)| until <= now) {
+        if self.pause.is_some_and(|pause| pause.until <= now) {
             self.pause = None;
         }
         // An interaction that began after the last bulk work has waited for the rest of it.
@@ -177,8 +206,10 @@ impl Pacer {
                 && began.since(previous_ended) < MAX_PAUSE / 3
                 && self.is_baseline_stale(now)
             {
-                self.pause = Some((now.after(MAX_PAUSE), BASELINE_SAMPLES / 2 + 1));
-                self.measured = Some((now, self.rate));
+                // This many new samples decide the median.
+                let samples_left = BASELINE_SAMPLES / 2 + 1;
+                self.pause = Some(Pause { until: now.after(MAX_PAUSE), samples_left });
+                self.measured = Some(Measured { at: now, rate: self.rate });
             }
         }
     }
@@ -187,8 +218,8 @@ impl Pacer {
         let baseline = &mut self.baselines[kind as usize];
         baseline.truncate(BASELINE_SAMPLES - 1);
         baseline.push_front(latency);
-        self.measured = Some((now, self.rate));
-        if let Some((_, samples_left)) = &mut self.pause {
+        self.measured = Some(Measured { at: now, rate: self.rate });
+        if let Some(Pause { samples_left, .. }) = &mut self.pause {
             *samples_left -= 1;
             if *samples_left == 0 {
                 self.pause = None;
@@ -198,24 +229,45 @@ impl Pacer {
 
     /// A rate that keeps falling suggests that the disk has become slower for another reason.
     fn is_baseline_stale(&self, now: Instant) -> bool {
-        self.measured.is_none_or(|(at, then)| {
+        self.measured.is_none_or(|Measured { at, rate: then }| {
             let halved = self.rate.is_some_and(|rate| then.is_none_or(|then| rate < then / 2.0));
             now.since(at) > if halved { MEMORY } else { PAUSE_INTERVAL }
         })
     }
 
+    /// The latency to steer towards, if interactions are `idle` apart. Both are in seconds.
+    fn goal(&self, kind: Interaction, idle: f64) -> f64 {
+        let baseline = self.baseline(kind).as_secs_f64();
+        let least = match kind {
+            Interaction::Commit => MIN_COMMIT_GOAL,
+            Interaction::Read => MIN_READ_GOAL,
+        };
+        (baseline * SLOWDOWN - idle).max(baseline * MIN_SLOWDOWN).max(least.as_secs_f64())
+    }
+
+    /// Begins to limit the rate, if bulk work has run in `step`.
+    fn begin_pacing(&mut self, now: Instant, step: &Step) {
+        let Some(bulk_began) = step.bulk_began else { return };
+        // Between rare commits, bulk work may have run for only a small part of the step.
+        let active = now.since(bulk_began).max(STEP_INTERVAL).as_secs_f64();
+        self.set_rate(now, FIRST_RATE_FACTOR * step.bytes as f64 / active);
+    }
+
+    fn set_rate(&mut self, now: Instant, rate: f64) {
+        self.rate = Some(rate.max(MIN_RATE));
+        self.last_wait = now;
+    }
+
+    /// Adjusts the rate at the end of `step`. All times in here are in seconds.
     fn adjust(&mut self, now: Instant, kind: Interaction, step: &Step) {
         let elapsed = now.since(step.began).as_secs_f64();
         let idle = (elapsed - step.latency.as_secs_f64()).max(0.0) / f64::from(step.samples);
-        let baseline = self.baseline(kind).as_secs_f64();
-        let goal = (baseline * SLOWDOWN - idle)
-            .max(baseline * MIN_SLOWDOWN)
-            .max(MIN_GOALS[kind as usize].as_secs_f64());
+        let goal = self.goal(kind, idle);
         // One stall must not count for more than a slow commit.
         let latency = (step.latency / step.samples).as_secs_f64().min(2.0 * goal);
-        let overloaded = latency.min(self.previous) > 1.9 * goal;
-        let rise = latency - self.previous;
-        self.previous = latency;
+        let overloaded = latency.min(self.previous_latency) > OVERLOAD * goal;
+        let rise = latency - self.previous_latency;
+        self.previous_latency = latency;
         let waited = self.last_wait > step.began;
         if kind == Interaction::Commit && !self.has_fast_commits(now) {
             self.batches.adapt(Duration::from_secs_f64(goal), Duration::from_secs_f64(idle));
@@ -223,13 +275,8 @@ impl Pacer {
             self.batches.stop();
         }
         let Some(rate) = self.rate else {
-            if let Some(bulk_began) = step.bulk_began
-                && latency > goal
-            {
-                // Between rare commits, bulk work may have run for only a small part of the step.
-                let active = now.since(bulk_began).max(STEP_INTERVAL).as_secs_f64();
-                self.rate = Some((0.7 * step.bytes as f64 / active).max(MIN_RATE));
-                self.last_wait = now;
+            if latency > goal {
+                self.begin_pacing(now, step);
             }
             return;
         };
@@ -237,15 +284,14 @@ impl Pacer {
         if overloaded && step.bytes > 0 {
             // The disk's cache may be full, in which case the latency no longer shows the excess.
             let achieved = step.bytes as f64 / elapsed;
-            self.rate = Some((0.85 * achieved.clamp(rate / 2.0, rate)).max(MIN_RATE));
-            self.last_wait = now;
-        } else if waited || latency > goal && step.bytes > 0 {
+            self.set_rate(now, OVERLOAD_RATE_FACTOR * achieved.clamp(rate / 2.0, rate));
+        } else if waited || (latency > goal && step.bytes > 0) {
             // An excess rate adds to the disk's backlog for as long as a step lasts.
             let change = (DISTANCE_GAIN * (goal - latency) - RISE_GAIN * rise)
                 / elapsed.clamp(goal, 8.0 * goal);
+            // After eight calm steps, each further one adds 1 % to the growth per step, up to 20 %.
             let recovery = 0.01 * f64::from(self.calm_steps.saturating_sub(8).min(20));
-            self.rate = Some((rate * (change + recovery).exp()).max(MIN_RATE));
-            self.last_wait = now;
+            self.set_rate(now, rate * (change + recovery).exp());
         }
     }
 }

@@ -127,6 +127,13 @@ pub struct Stalled {
     pub last_error: String,
 }
 
+/// A job that exists now, with what is known about it.
+struct Observed {
+    kind: Kind,
+    subject: Subject,
+    report: Report,
+}
+
 /// The history of one job.
 #[derive(Debug, Default)]
 struct Progress {
@@ -143,6 +150,8 @@ struct Progress {
 }
 
 impl Progress {
+    /// Records `report`, which is `passed` later than the previous one. A rise of `done` is progress,
+    /// unless the job has started over too often without getting further than before.
     fn update(&mut self, report: Report, passed: Duration) {
         self.idle += passed;
         self.attempt += passed;
@@ -195,11 +204,24 @@ impl Jobs {
 
     /// Updates the history of every job. Call it every [`JOB_INTERVAL`].
     pub fn look(&mut self, targets: &Targets<'_>, now: Instant, unix_ms: u64) {
-        let state = targets.state;
         // While the leader did not run, it could receive no reports.
         let passed = now.since(self.looked.unwrap_or(now));
         self.looked = Some(now);
         let passed = passed.min(JOB_INTERVAL + STALL_THRESHOLD);
+        self.expire(targets.state, now);
+
+        // A job that is no longer observed loses its history.
+        let mut before = core::mem::take(&mut self.running);
+        for Observed { kind, subject, report } in self.observe(targets, now, unix_ms) {
+            let job = (kind, subject);
+            let mut progress = before.remove(&job).unwrap_or_default();
+            progress.update(report, passed);
+            self.running.insert(job, progress);
+        }
+    }
+
+    /// Forgets the reports and failures that are too old, and the reports of nodes that are down.
+    fn expire(&mut self, state: &State, now: Instant) {
         self.errors.retain(|_, (at, _)| now.since(*at) < REPORT_TIMEOUT);
         self.failed_targets.retain(|_, at| now.since(*at) < RETRY_TIMEOUT);
         self.failed_seeds.retain(|_, at| now.since(*at) < SEED_RETRY_TIMEOUT);
@@ -207,9 +229,15 @@ impl Jobs {
             let is_down = matches!(reporter, Reporter::Node(node) if state.is_down(*node));
             !is_down && now.since(*at) < REPORT_TIMEOUT
         });
+    }
+
+    /// Lists the jobs that exist now, and notes the volumes whose new replica has failed.
+    fn observe(&mut self, targets: &Targets<'_>, now: Instant, unix_ms: u64) -> Vec<Observed> {
+        let state = targets.state;
         let reports: BTreeMap<_, _> = self.reports.values().flat_map(|(_, list)| list).collect();
 
         let mut jobs = Vec::new();
+        // These jobs are known only from their reports.
         for (subject, report) in &reports {
             let kind = match subject {
                 Subject::Pool(_) => Kind::Merge,
@@ -217,8 +245,9 @@ impl Jobs {
                 Subject::Claim(_) => Kind::Restore,
                 Subject::Replica(_) | Subject::Volume(_) => continue,
             };
-            jobs.push(((kind, (*subject).clone()), (*report).clone()));
+            jobs.push(Observed { kind, subject: (*subject).clone(), report: (*report).clone() });
         }
+        // These follow from the state, whether or not they are reported.
         for volume in state.volumes.values() {
             let own_error = self.errors.get(&volume.volume).map(|(_, error)| error);
             if has_failed_target(state, volume) {
@@ -244,16 +273,10 @@ impl Jobs {
                 if kind == Kind::Backup {
                     report.last_error = BACKUP_OVERDUE.to_owned();
                 }
-                jobs.push(((kind, subject), report));
+                jobs.push(Observed { kind, subject, report });
             }
         }
-
-        let mut before = core::mem::take(&mut self.running);
-        for (job, report) in jobs {
-            let mut progress = before.remove(&job).unwrap_or_default();
-            progress.update(report, passed);
-            self.running.insert(job, progress);
-        }
+        jobs
     }
 
     /// Records that no snapshot of `volume` could be taken as a seed for a relative.
@@ -375,24 +398,19 @@ fn jobs_of(
     start_fails: bool,
     unix_ms: u64,
 ) -> Vec<(Kind, Subject)> {
-    let is_deleting = |replica: &Replica| {
-        (replica.state == ReplicaState::Deleting || volume.lifecycle == Lifecycle::Deleting)
-            && !state.is_unavailable(replica)
-    };
     let engine_node = volume.attachment.attached_node();
     let engine_is_down = engine_node.is_some_and(|node| state.is_down(node));
     let is_served = state.has_live_replica(volume) && !engine_is_down;
     let is_live = volume.lifecycle == Lifecycle::Live;
-    let due = volume.backups.unwrap_or_default().due_unix_ms;
     let kinds = [
         (Kind::Creation, volume.lifecycle == Lifecycle::Creating),
         (Kind::Restore, volume.lifecycle == Lifecycle::Populating),
         (Kind::Revert, is_served && volume.reverting_to().is_some()),
         (Kind::Expansion, is_served && is_live && volume.reserved() > volume.size),
         // A replica that a salvage may need is kept on purpose.
-        (Kind::Deletion, (is_served || !is_live) && volume.replicas.values().any(is_deleting)),
+        (Kind::Deletion, (is_served || !is_live) && awaits_deletion(state, volume)),
         (Kind::Scrub, is_served && awaits_scrub(state, volume)),
-        (Kind::Backup, is_live && (1..unix_ms).contains(&due)),
+        (Kind::Backup, is_live && is_backup_overdue(volume, unix_ms)),
     ];
     let mut jobs = Vec::new();
     for (kind, is_pending) in kinds {
@@ -400,25 +418,43 @@ fn jobs_of(
             jobs.push((kind, Subject::Volume(volume.volume)));
         }
     }
-    if !is_served || !volume.is_replicated() {
-        return jobs;
+    if is_served && volume.is_replicated() {
+        jobs.extend(resync_jobs(state, volume, start_fails));
     }
+    jobs
+}
 
+/// Whether an available replica of `volume` has yet to be deleted.
+fn awaits_deletion(state: &State, volume: &Volume) -> bool {
+    volume.replicas.values().any(|replica| {
+        (replica.state == ReplicaState::Deleting || volume.lifecycle == Lifecycle::Deleting)
+            && !state.is_unavailable(replica)
+    })
+}
+
+fn is_backup_overdue(volume: &Volume, unix_ms: u64) -> bool {
+    // Zero means that no backup is expected.
+    let due = volume.backups.unwrap_or_default().due_unix_ms;
+    due != 0 && due < unix_ms
+}
+
+/// The rebuilds, moves or drains of `volume`: one for each target, or one for the volume if it needs a
+/// target and has none. `start_fails` is as for [`jobs_of`].
+fn resync_jobs(state: &State, volume: &Volume, start_fails: bool) -> Vec<(Kind, Subject)> {
+    let mut jobs = Vec::new();
     let departure = volume.replicas.values().filter_map(|r| departure(state, volume, r)).max();
     let kind = match departure {
         Some(kind) if !volume.degraded() => kind,
         _ => Kind::Rebuild,
     };
-    let mut has_target = false;
     for replica in arriving(state, volume) {
         // Each failed start has a new replica, so only a job of the volume spans them all.
         if replica.state == ReplicaState::Ready || !start_fails {
             jobs.push((kind, Subject::Replica(replica.replica)));
-            has_target = true;
         }
     }
     let is_needed = kind != Kind::Rebuild || (start_fails && volume.degraded());
-    if is_needed && !has_target {
+    if is_needed && jobs.is_empty() {
         jobs.push((kind, Subject::Volume(volume.volume)));
     }
     jobs

@@ -64,20 +64,21 @@ const EXPLAIN_POOLS: usize = 16_384;
 #[derive(Debug)]
 pub struct HeartbeatTable {
     monitor: Monitor,
+    /// How long each node has been down.
     absence: Absence<NodeId>,
     /// Like `absence`, but also counts the time that a pool is out of service.
     outage: Absence<Location>,
     replace_after: Duration,
     /// The I/O timeout of the volumes that have none of their own.
     io_timeout: Duration,
+    /// What each node said about itself in its last heartbeat.
     nodes: BTreeMap<NodeId, NodeInfo>,
     pools: Pools,
     /// For the nodes whose entry in `pools` is current, the version of their [`Report`].
     versions: BTreeMap<NodeId, u64>,
     /// Counts the changes of `pools`.
     usage_changes: u64,
-    /// Each node's last turn and version; see [`Self::space_version`].
-    space_versions: BTreeMap<NodeId, (u64, u64)>,
+    space_versions: BTreeMap<NodeId, SpaceTurn>,
     worklist: Worklist,
     /// Where the last round ran out of its budget.
     cursor: Option<VolumeId>,
@@ -96,6 +97,13 @@ pub struct HeartbeatTable {
     lagging: BTreeMap<NodeId, Instant>,
     /// Since when there have been exactly two voters.
     two_voters: Option<Instant>,
+}
+
+/// What [`HeartbeatTable::space_version`] last returned for a node, and in which of its turns.
+#[derive(Clone, Copy, Debug)]
+struct SpaceTurn {
+    turn: u64,
+    version: u64,
 }
 
 /// A step that is not taken as soon as it is due.
@@ -205,12 +213,12 @@ impl HeartbeatTable {
         let period = (state.volumes.len() as u64).next_power_of_two() * SPACE_NANOS_PER_VOLUME;
         let turn = (now.0 + period / 64 * (node.0 % 64)) / period;
         let version = state.applied + self.usage_changes;
-        let (last_turn, last_version) = self.space_versions.entry(node).or_insert((turn, version));
-        if *last_turn != turn {
-            *last_turn = turn;
-            *last_version = version;
+        let current = SpaceTurn { turn, version };
+        let last = self.space_versions.entry(node).or_insert(current);
+        if last.turn != turn {
+            *last = current;
         }
-        *last_version
+        last.version
     }
 
     /// Records all the peers to which the data path from `node` is broken.
@@ -429,11 +437,6 @@ impl HeartbeatTable {
         now: Instant,
     ) -> bool {
         let Some(record) = state.volumes.get(&action.volume()) else { return false };
-        let mut since = |wait| {
-            let since = waited.filter(|(of, _)| *of == wait).map_or(now, |(_, since)| since);
-            self.waiting.insert(action.volume(), (wait, since));
-            since
-        };
         match action {
             // Until its I/O times out, the volume's user may outlast the outage (R7).
             replace::Action::Fence { node, .. } => {
@@ -441,7 +444,8 @@ impl HeartbeatTable {
                 self.absence.has_lasted(node, timeout.max(self.replace_after))
             }
             replace::Action::RebuildOffline { epoch, .. } => {
-                let waited = now.since(since(Wait::OfflineRebuild(epoch)));
+                let waited =
+                    now.since(self.wait_for(record, Wait::OfflineRebuild(epoch), waited, now));
                 // A failover must not have to ask for its volume, however slowly the pod starts.
                 let expects_user = matches!(record.attachment, Attachment::Fenced { from, .. }
                     if !self.absence.has_lasted(from, self.replace_after));
@@ -452,35 +456,61 @@ impl HeartbeatTable {
                     .replica(replica)
                     .is_some_and(|(v, r)| v.degraded() && r.state == ReplicaState::Failed) =>
             {
-                now.since(since(Wait::Removal(replica))) >= VACATE_DELAY
+                now.since(self.wait_for(record, Wait::Removal(replica), waited, now))
+                    >= VACATE_DELAY
             }
-            // A host that has just died is not marked as down yet. So every replica that stays must
-            // have all acknowledged writes, and a heartbeat must have confirmed it since the release
-            // became due. The heartbeat with which a node returns does not count, because the node
-            // may not know yet that it was rolled back (R32).
             replace::Action::Release { replica, .. } => {
-                let due = since(Wait::Removal(replica));
+                let due = self.wait_for(record, Wait::Removal(replica), waited, now);
                 let may_be_followed = |entry| self.targets(state).may_be_followed(record, entry);
                 if now.since(due) < FOLLOW_DELAY
                     && record.replicas.get(&replica).is_some_and(may_be_followed)
                 {
                     return false;
                 }
-                let since = self.worklist.nodes_changed.map_or(due, |changed| changed.max(due));
-                let kept = record.isr.iter().filter(|member| **member != replica);
-                let kept = kept.filter_map(|member| record.replicas.get(member));
-                let is_confirmed = |kept: &&Replica| {
-                    kept.state == ReplicaState::Ready
-                        && state.retains_writes(record, kept)
-                        && self.monitor.heard_since(kept.node, since)
-                        && self.is_reported_intact(state, kept)
-                };
-                // Other members may be down and waiting for their own release.
-                kept.filter(|kept| !kept.leaving).filter(is_confirmed).count()
-                    >= record.repl as usize
+                self.is_release_safe(state, record, replica, due)
             }
             _ => true,
         }
+    }
+
+    /// Records that `volume` waits for `wait`, and returns since when. The time restarts unless the
+    /// `previous` wait was the same.
+    fn wait_for(
+        &mut self,
+        volume: &Volume,
+        wait: Wait,
+        previous: Option<(Wait, Instant)>,
+        now: Instant,
+    ) -> Instant {
+        let since = previous.filter(|(of, _)| *of == wait).map_or(now, |(_, since)| since);
+        self.waiting.insert(volume.volume, (wait, since));
+        since
+    }
+
+    /// Whether enough replicas remain without `released`, whose release became due at `due`.
+    ///
+    /// A host that has just died is not marked as down yet. So every replica that stays must have all
+    /// acknowledged writes, and a heartbeat must have confirmed it since the release became due. The
+    /// heartbeat with which a node returns does not count, because the node may not know yet that it
+    /// was rolled back (R32).
+    fn is_release_safe(
+        &self,
+        state: &State,
+        record: &Volume,
+        released: ReplicaId,
+        due: Instant,
+    ) -> bool {
+        let since = self.worklist.nodes_changed.map_or(due, |changed| changed.max(due));
+        let others = record.isr.iter().filter(|member| **member != released);
+        let confirmed = others.filter_map(|member| record.replicas.get(member)).filter(|kept| {
+            !kept.leaving
+                && kept.state == ReplicaState::Ready
+                && state.retains_writes(record, kept)
+                && self.monitor.heard_since(kept.node, since)
+                && self.is_reported_intact(state, kept)
+        });
+        // Other members may be down and waiting for their own release.
+        confirmed.count() >= record.repl as usize
     }
 
     /// Whether the last heartbeat of its node shows `replica` as `state` records it. Raft learns only
@@ -532,37 +562,39 @@ impl HeartbeatTable {
             };
             steps.push((key, Step::Snapshot(action)));
         }
-        self.lagging.retain(|_, since| now.since(*since) < LAGGING_BACKOFF);
-        let gone = self.absence.at_least(self.replace_after);
-        let change = membership::plan(state, &gone, |node| self.lagging.contains_key(&node));
-        let second = membership::second_of_two(state);
-        if second.is_none() {
-            self.two_voters = None;
-        } else if self.two_voters.is_none() {
-            self.two_voters = Some(now);
-        }
-        let overdue = self.two_voters.is_some_and(|since| now.since(since) >= TWO_VOTERS_TIMEOUT);
-        if let Some(change) = change {
+        if let Some(change) = self.membership_change(state, now) {
             steps.push((Key::Membership, Step::Membership(change)));
-        } else if overdue && let Some(second) = second {
-            steps.push((Key::Membership, Step::Membership(Change::Demote(second))));
         }
-        let degraded = || {
-            self.worklist
-                .pending
-                .iter()
-                .filter_map(|id| state.volumes.get(id))
-                .any(Volume::degraded)
-        };
         // A node that has stopped, or that another step registers, may be in the middle of a rollback.
-        let runs = |node: &NodeId| self.monitor.is_running(*node, now, MAX_HEARTBEAT_AGE);
-        if let Some(version) = self.upgrade.due(state, here, degraded, now)
+        if let Some(version) = self.due_version(state, here, now)
             && steps.is_empty()
-            && state.nodes.keys().all(runs)
+            && state.nodes.keys().all(|node| self.monitor.is_running(*node, now, MAX_HEARTBEAT_AGE))
         {
             steps.push((Key::Membership, Step::Finalize(version)));
         }
         steps
+    }
+
+    /// The next change of the Raft voters, if any. It also advances the timers of that decision.
+    fn membership_change(&mut self, state: &State, now: Instant) -> Option<Change> {
+        self.lagging.retain(|_, since| now.since(*since) < LAGGING_BACKOFF);
+        let gone = self.absence.at_least(self.replace_after);
+        let change = membership::plan(state, &gone, |node| self.lagging.contains_key(&node));
+        let Some(second) = membership::second_of_two(state) else {
+            self.two_voters = None;
+            return change;
+        };
+        let since = *self.two_voters.get_or_insert(now);
+        if change.is_none() && now.since(since) >= TWO_VOTERS_TIMEOUT {
+            return Some(Change::Demote(second));
+        }
+        change
+    }
+
+    /// See [`Upgrade::due`]. It must be called in every round, because it advances a timer.
+    fn due_version(&mut self, state: &State, here: NodeId, now: Instant) -> Option<ClusterVersion> {
+        let mut pending = self.worklist.pending.iter().filter_map(|id| state.volumes.get(id));
+        self.upgrade.due(state, here, || pending.any(Volume::degraded), now)
     }
 }
 

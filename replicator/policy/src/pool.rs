@@ -225,59 +225,10 @@ pub fn plan_for(
         return Vec::new();
     }
     let by_id: BTreeMap<_, _> = present.iter().map(|found| (found.replica, found)).collect();
-    let task = |(volume, record): (&metadata::Volume, &metadata::Replica)| {
-        let replica = record.replica;
-        let found = by_id.get(&replica).copied();
-        let own = found.filter(|found| found.incarnation == record.incarnation);
-        if let Some(ahead) = own.map(as_found).filter(|found| found.is_ahead_of(volume)) {
-            return Some(Task::Ahead(ahead));
-        }
-        if volume.lifecycle == Lifecycle::Deleting || record.state == ReplicaState::Deleting {
-            // A replica that was replaced while its node was down may now be needed for a salvage.
-            let needed = volume.lifecycle == Lifecycle::Live && !state.has_live_replica(volume);
-            if needed && own.is_some() {
-                return None;
-            }
-            return Some(Task::Delete { replica });
-        }
-        let size = volume.reserved();
-        let fail = |reason: &str| Some(Task::Fail { replica, reason: reason.to_owned() });
-        match (record.state, found) {
-            (ReplicaState::Creating, _) => Some(create(state, volume, record)),
-            (ReplicaState::Ready, None) => fail("the replica is missing from the pool"),
-            (ReplicaState::Ready, Some(found)) if found.incarnation != record.incarnation => {
-                fail("the pool has a different incarnation of the replica")
-            }
-            (ReplicaState::Ready, Some(found))
-                if found.sealed < record.sealed && !planted(Bug::TrustOlderImage) =>
-            {
-                let known = record.sealed;
-                let sealed = found.sealed;
-                fail(&format!(
-                    "the pool has an older image of the replica: expected sealed epoch {known}, found {sealed}"
-                ))
-            }
-            // A replica outside the ISR keeps its head, on which a resync builds the missing snapshots.
-            (ReplicaState::Ready, Some(found))
-                if volume.lifecycle == Lifecycle::SnapshotsOnly
-                    && volume.attachment == Attachment::Detached
-                    && volume.isr.contains(&replica) =>
-            {
-                (!found.snapshots_only).then_some(Task::KeepSnapshotsOnly { replica })
-            }
-            (ReplicaState::Ready, Some(found)) => {
-                // An older image of the pool may be from before a recorded expansion.
-                (record.size.min(found.size) < size).then_some(Task::Resize { replica, size })
-            }
-            (ReplicaState::Failed, Some(found)) if is_back(state, volume, record, found) => {
-                Some(Task::Restore { replica, sealed: found.sealed })
-            }
-            // A failed replica may be all that is left of the data, so it is kept until it or its
-            // volume is removed.
-            (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
-        }
-    };
-    let mut tasks: Vec<Task> = recorded.iter().copied().filter_map(task).collect();
+    let mut tasks = Vec::new();
+    for (volume, record) in recorded {
+        tasks.extend(task_for(state, volume, record, by_id.get(&record.replica).copied()));
+    }
     tasks.extend(drops(state, recorded, &by_id));
     for orphan in orphans(state, present) {
         // Any other orphan may have data, so only an operator deletes it (R31).
@@ -287,6 +238,75 @@ pub fn plan_for(
         }
     }
     tasks
+}
+
+/// The task for the replica `record` of `volume`, if it needs one. `found` is what the pool has under its id.
+fn task_for(
+    state: &State,
+    volume: &metadata::Volume,
+    record: &Replica,
+    found: Option<&ReplicaInfo>,
+) -> Option<Task> {
+    let replica = record.replica;
+    let own = found.filter(|found| found.incarnation == record.incarnation);
+    // This precedes the deletion, because such a replica has a history that the metadata lack (R31).
+    if let Some(ahead) = own.map(as_found).filter(|found| found.is_ahead_of(volume)) {
+        return Some(Task::Ahead(ahead));
+    }
+    if volume.lifecycle == Lifecycle::Deleting || record.state == ReplicaState::Deleting {
+        // A replica that was replaced while its node was down may now be needed for a salvage.
+        let needed = volume.lifecycle == Lifecycle::Live && !state.has_live_replica(volume);
+        if needed && own.is_some() {
+            return None;
+        }
+        return Some(Task::Delete { replica });
+    }
+    match (record.state, found) {
+        (ReplicaState::Creating, _) => Some(create(state, volume, record)),
+        (ReplicaState::Ready, None) => {
+            Some(Task::Fail { replica, reason: "the replica is missing from the pool".to_owned() })
+        }
+        (ReplicaState::Ready, Some(found)) => match identity_mismatch(record, found) {
+            Some(reason) => Some(Task::Fail { replica, reason }),
+            None => adjust(volume, record, found),
+        },
+        (ReplicaState::Failed, Some(found)) if is_back(state, volume, record, found) => {
+            Some(Task::Restore { replica, sealed: found.sealed })
+        }
+        // A failed replica may be all that is left of the data, so it is kept until it or its
+        // volume is removed.
+        (ReplicaState::Failed | ReplicaState::Deleting, _) => None,
+    }
+}
+
+/// Why `found` is not the replica that `record` describes, if so (R11).
+fn identity_mismatch(record: &Replica, found: &ReplicaInfo) -> Option<String> {
+    if found.incarnation != record.incarnation {
+        return Some("the pool has a different incarnation of the replica".to_owned());
+    }
+    if found.sealed < record.sealed && !planted(Bug::TrustOlderImage) {
+        let known = record.sealed;
+        let sealed = found.sealed;
+        return Some(format!(
+            "the pool has an older image of the replica: expected sealed epoch {known}, found {sealed}"
+        ));
+    }
+    None
+}
+
+/// The task that makes an intact replica follow the deletion or the expansion of its volume.
+fn adjust(volume: &metadata::Volume, record: &Replica, found: &ReplicaInfo) -> Option<Task> {
+    let replica = record.replica;
+    // A replica outside the ISR keeps its head, on which a resync builds the missing snapshots.
+    if volume.lifecycle == Lifecycle::SnapshotsOnly
+        && volume.attachment == Attachment::Detached
+        && volume.isr.contains(&replica)
+    {
+        return (!found.snapshots_only).then_some(Task::KeepSnapshotsOnly { replica });
+    }
+    // An older image of the pool may be from before a recorded expansion.
+    let size = volume.reserved();
+    (record.size.min(found.size) < size).then_some(Task::Resize { replica, size })
 }
 
 /// The task for a replica that is being created. The first ISR members of a volume with a source must be

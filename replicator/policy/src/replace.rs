@@ -247,6 +247,20 @@ impl Suitability {
     const BEST: Self = Self { may_stay: true, has_class: true };
 }
 
+/// How much speaks for keeping an ISR member. The least is released, and the first field decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Worth {
+    /// It counts towards the desired number.
+    stays: bool,
+    /// `None` unless it stays.
+    suitability: Option<Suitability>,
+    is_on_attached_node: bool,
+    shares_no_zone: bool,
+    /// The headroom of its pool, in bytes.
+    headroom: u64,
+    tie_breaker: ReplicaId,
+}
+
 /// One volume together with the cluster state.
 #[derive(Clone, Copy)]
 struct View<'s> {
@@ -352,25 +366,46 @@ impl<'s> View<'s> {
         }
         let staying = self.staying();
         if staying >= self.volume.repl as usize {
-            if let Some(action) = self.remove_surplus(staying, targets) {
-                return Some(action);
-            }
-            if let Some(action) = self.pause_or_resume(targets) {
-                return Some(action);
-            }
-            if self.release_needs_attach() || (self.surplus_needs_engine() && self.is_unused()) {
-                return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
-            }
-            if awaits_scrub(self.state, self.volume) {
-                return None;
-            }
-            return self.relocate(targets);
+            self.step_with_enough_replicas(staying, gone, targets)
+        } else {
+            self.step_with_too_few_replicas(gone, targets)
         }
+    }
+
+    /// Removes surplus replicas, and only then improves the placement.
+    fn step_with_enough_replicas(
+        self,
+        staying: usize,
+        gone: &[Location],
+        targets: &Targets<'_>,
+    ) -> Option<Action> {
+        if let Some(action) = self.remove_surplus(staying, targets) {
+            return Some(action);
+        }
+        if let Some(action) = self.pause_or_resume(targets) {
+            return Some(action);
+        }
+        if self.release_needs_attach() || (self.surplus_needs_engine() && self.is_unused()) {
+            return self.rebuild_offline(targets.engine_node(self.volume)?, gone, targets);
+        }
+        if awaits_scrub(self.state, self.volume) {
+            return None;
+        }
+        self.relocate(targets)
+    }
+
+    /// Clears the way for a rebuild, gets the volume an engine, and adds a replica, in this order.
+    fn step_with_too_few_replicas(
+        self,
+        gone: &[Location],
+        targets: &Targets<'_>,
+    ) -> Option<Action> {
         // A rebuild needs an engine and a reachable source.
         targets.sources(self.volume).next()?;
         if let Some(action) = self.pause_or_resume(targets).or_else(|| self.vacate(gone, targets)) {
             return Some(action);
         }
+        // Once the relative has been copied, a new replica can share its data.
         if !self.has_target() && targets.awaited_relative(self.volume).is_some() {
             return None;
         }
@@ -438,7 +473,8 @@ impl<'s> View<'s> {
         if viable.len() >= self.volume.repl as usize {
             return None;
         }
-        self.replacement(viable, false, targets)
+        let pinned = false;
+        self.replacement(viable, pinned, targets)
     }
 
     /// The pool for a replica beside those on the `staying` nodes. Another pool on the node of a
@@ -510,33 +546,45 @@ impl<'s> View<'s> {
         if !matches!(self.volume.attachment, Attachment::Attached { .. } | Attachment::Detached) {
             return None;
         }
-        let spare = staying > self.volume.repl as usize;
-        let dispensable = |r: &&Replica| self.in_isr(r) && (spare || !self.stays(r));
-        let shares_zone = |r: &Replica| {
-            let zone = |r: &Replica| self.state.nodes.get(&r.node)?.zone.as_deref();
-            let there = |other: &Replica| other.replica != r.replica && zone(other) == zone(r);
-            zone(r).is_some() && self.replicas().any(there)
-        };
-        let space = |r: &Replica| metadata::placement::headroom(self.state, r.location());
-        // The replica that sorts first is released: one that does not count anyway, then one in an
-        // unsuitable pool, away from the attached node, in the zone of another replica, or with the
-        // least headroom.
-        let order = |r: &&Replica| {
-            let local = self.volume.attachment.attached_node() == Some(r.node);
-            let stays = self.stays(r);
-            let suitability = stays.then(|| self.suitability(r.location()));
-            (stays, suitability, local, !shares_zone(r), space(r), r.replica)
-        };
-        let enough = |r: &&Replica| {
-            let others = self.replicas().filter(|other| other.replica != r.replica);
-            others.filter(|other| self.is_secure(other)).count() >= self.volume.repl as usize
-        };
-        let all = self.deletable().filter(dispensable).filter(enough);
-        let released = all.min_by_key(order)?;
+        let has_spare = staying > self.volume.repl as usize;
+        let released = self
+            .deletable()
+            .filter(|r| self.in_isr(r) && (has_spare || !self.stays(r)))
+            .filter(|r| self.is_secure_without(r))
+            .min_by_key(|r| self.worth(r))?;
         if targets.is_followed(self.volume, released) {
             return None;
         }
         Some(Action::Release { volume, replica: released.replica, isr_version })
+    }
+
+    /// Whether the desired number of other replicas are [secure](Self::is_secure).
+    fn is_secure_without(self, replica: &Replica) -> bool {
+        let others = self.replicas().filter(|other| other.replica != replica.replica);
+        others.filter(|other| self.is_secure(other)).count() >= self.volume.repl as usize
+    }
+
+    fn worth(self, replica: &Replica) -> Worth {
+        let stays = self.stays(replica);
+        Worth {
+            stays,
+            suitability: stays.then(|| self.suitability(replica.location())),
+            is_on_attached_node: self.volume.attachment.attached_node() == Some(replica.node),
+            shares_no_zone: !self.shares_zone(replica),
+            headroom: metadata::placement::headroom(self.state, replica.location()),
+            tie_breaker: replica.replica,
+        }
+    }
+
+    fn zone(self, replica: &Replica) -> Option<&'s str> {
+        self.state.nodes.get(&replica.node)?.zone.as_deref()
+    }
+
+    /// Whether another replica of the volume is in the zone of `replica`.
+    fn shares_zone(self, replica: &Replica) -> bool {
+        let Some(zone) = self.zone(replica) else { return false };
+        let mut others = self.replicas().filter(|other| other.replica != replica.replica);
+        others.any(|other| self.zone(other) == Some(zone))
     }
 
     /// Moves one replica at a time out of a draining pool, into the allowed topology, or to a pool of

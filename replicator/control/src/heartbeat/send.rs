@@ -85,57 +85,104 @@ impl Meter {
 
 /// Sends heartbeats forever. The leader records its own directly in its heartbeat table.
 pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
-    let node = &heartbeat.node;
-    let mut due = Instant::now();
-    let mut delivered = None;
-    let mut meter = Meter::default();
-    let mut reporter = Reporter::default();
-    let mut space_version = None;
+    let mut sender = Sender::new();
     loop {
-        sleep_until(due).await;
-        let pace = node.meta.state().pace();
-        due = Instant::now() + until_next(pace.scale(HEARTBEAT_INTERVAL));
-        if node.meta.is_suspended() {
-            continue;
+        sleep_until(sender.due).await;
+        sender.send(&heartbeat).await;
+    }
+}
+
+/// What one heartbeat leaves for the next.
+struct Sender {
+    /// When the next heartbeat is sent.
+    due: Instant,
+    meter: Meter,
+    /// Reduces the usage to what has changed since the last report, if the leader accepted that.
+    reporter: Reporter,
+    /// The version of the volumes' space in the leader's last answer.
+    space_version: Option<SpaceVersion>,
+    last_delivery: Delivery,
+}
+
+/// What became of a heartbeat to another node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Delivery {
+    /// None has ended since this node started or was the leader.
+    Unknown,
+    Delivered,
+    Failed,
+}
+
+impl Sender {
+    fn new() -> Self {
+        Self {
+            due: Instant::now(),
+            meter: Meter::default(),
+            reporter: Reporter::default(),
+            space_version: None,
+            last_delivery: Delivery::Unknown,
         }
-        let usage = reporter.report(meter.measure(&heartbeat).await);
-        let leads = node.proposer.leads();
-        let answer = if leads {
-            Ok(record_locally(&heartbeat, usage, space_version))
+    }
+
+    /// Sends one heartbeat unless this node is suspended, and sets when the next is due.
+    async fn send(&mut self, heartbeat: &Heartbeat) {
+        let node = &heartbeat.node;
+        let pace = node.meta.state().pace();
+        self.due = Instant::now() + until_next(pace.scale(HEARTBEAT_INTERVAL));
+        if node.meta.is_suspended() {
+            return;
+        }
+        let measured = self.meter.measure(heartbeat).await;
+        let usage = self.reporter.report(measured);
+        if node.proposer.leads() {
+            let answer = record_locally(heartbeat, usage, self.space_version);
+            self.apply_answer(heartbeat, &answer);
+            self.last_delivery = Delivery::Unknown;
         } else {
-            let peers = node.proposer.peers(pace.scale(HEARTBEAT_TIMEOUT));
+            self.send_to_leader(heartbeat, usage, pace.scale(HEARTBEAT_TIMEOUT)).await;
+        }
+    }
+
+    /// Calls the leader, which is another node. If the leader changes first, the call is abandoned and
+    /// the next heartbeat is due at once.
+    async fn send_to_leader(&mut self, heartbeat: &Heartbeat, usage: Report, timeout: Duration) {
+        let node = &heartbeat.node;
+        let space_version = self.space_version;
+        let answer = {
+            let peers = node.proposer.peers(timeout);
             tokio::select! {
                 biased;
-                answer = peers.heartbeat(request(&heartbeat, &usage, space_version)) => answer,
+                answer = peers.heartbeat(request(heartbeat, &usage, space_version)) => answer,
                 // The call may be waiting for a leader that is down, while its successor counts our silence.
                 () = node.meta.next_leader() => {
-                    due = Instant::now();
-                    continue;
+                    self.due = Instant::now();
+                    return;
                 }
             }
         };
         if let Ok(answer) = &answer {
-            if answer.usage_accepted {
-                reporter.acknowledge();
-            } else {
-                // A new leader places nothing here until it has the complete usage.
-                due = Instant::now();
-            }
-            if answer.space_version != space_version {
-                space_version = answer.space_version;
-                heartbeat.reports.volume_spaces.set(parse_spaces(&answer.volume_space));
-            }
-        }
-        if leads {
-            delivered = None;
-            continue;
+            self.apply_answer(heartbeat, answer);
         }
         if let Err(error) = &answer {
             heartbeat.identities.observe(error);
         }
-        log_delivery(node, &answer, delivered);
-        delivered = Some(answer.is_ok());
+        log_delivery(node, &answer, self.last_delivery);
+        self.last_delivery = if answer.is_ok() { Delivery::Delivered } else { Delivery::Failed };
         heartbeat.reaches_leader.store(answer.is_ok(), Ordering::Relaxed);
+    }
+
+    /// Takes note of the leader's answer, whether the leader is this node or another.
+    fn apply_answer(&mut self, heartbeat: &Heartbeat, answer: &HeartbeatResponse) {
+        if answer.usage_accepted {
+            self.reporter.acknowledge();
+        } else {
+            // A new leader places nothing here until it has the complete usage.
+            self.due = Instant::now();
+        }
+        if answer.space_version != self.space_version {
+            self.space_version = answer.space_version;
+            heartbeat.reports.volume_spaces.set(parse_spaces(&answer.volume_space));
+        }
     }
 }
 
@@ -144,21 +191,20 @@ fn parse_spaces(spaces: &[VolumeSpace]) -> BTreeMap<VolumeId, u64> {
     spaces.iter().filter_map(|space| Some((space.volume_id.parse().ok()?, space.bytes))).collect()
 }
 
-/// Logs only when the result changes, not for every heartbeat. `was_delivered` is the result of the previous
-/// heartbeat, if that was sent to another node.
+/// Logs only when the result changes, not for every heartbeat.
 fn log_delivery(
     node: &Node,
     answer: &Result<HeartbeatResponse, client::Error>,
-    was_delivered: Option<bool>,
+    previous: Delivery,
 ) {
     match answer {
         Ok(answer) if answer.was_down => {
             tracing::warn!(node = %node.config.node, "the leader had marked this node down; it is now up again");
         }
-        Ok(_) if was_delivered != Some(true) => {
+        Ok(_) if previous != Delivery::Delivered => {
             tracing::info!(node = %node.config.node, "heartbeats reach the leader");
         }
-        Err(error) if was_delivered != Some(false) => {
+        Err(error) if previous != Delivery::Failed => {
             tracing::warn!(node = %node.config.node, %error, "heartbeats do not reach the leader");
         }
         _ => {}

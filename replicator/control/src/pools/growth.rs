@@ -52,7 +52,7 @@ async fn expand(disk: &Disk, size: u64) -> Result<(), Box<dyn Error + Send + Syn
         disk.data.admin(Admin::Grow { size, preallocated }).await?;
         let capacity = disk.data.pool().await?.capacity;
         if capacity > before.capacity {
-            disk.expanded(capacity);
+            disk.set_capacity(capacity);
         }
     }
     Ok(())

@@ -81,14 +81,14 @@ impl Pools {
     /// Records that the data thread has closed `pool` because of `errno`, which starts its reopening.
     pub(crate) fn pool_closed(&self, pool: PoolId, errno: i32) {
         if let Some(disk) = self.disks.of(pool) {
-            disk.closed(errno);
+            disk.record_io_error(errno);
         }
     }
 
     /// As [`Self::pool_closed`], after a panic of the pool's store.
     pub(crate) fn pool_panicked(&self, pool: PoolId, panic: &types::Panic) {
         if let Some(disk) = self.disks.of(pool) {
-            disk.panicked(panic);
+            disk.record_panic(panic);
         }
     }
 

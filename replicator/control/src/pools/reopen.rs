@@ -64,7 +64,7 @@ pub(crate) async fn close_wrong_pools(pools: &Pools) -> DiskError {
                 return error;
             }
             disk.data.close_pool().await;
-            disk.refused(&error);
+            disk.record_refusal(&error);
         }
         if applied.changed().await.is_err() {
             // The Raft thread has stopped, and another task ends the daemon for that.

@@ -1,14 +1,17 @@
 //! Merges the newest Raft state with the catalogs that are newer. Nodes are matched by their pools,
 //! because a reinstalled machine may have another id and name.
+//!
+//! Throughout, `base` is that state: the one with the highest applied index among the survivors.
 
 use super::inventory::Inventory;
 use core::cmp::Reverse;
 use metadata::{Catalog, CatalogEntry, Node, NodeStatus, State};
 use std::collections::{BTreeMap, BTreeSet};
-use types::{NodeId, PoolId};
+use types::{NodeId, PoolId, ReplicaId};
 
 type Nodes = BTreeMap<NodeId, Node>;
 
+/// The catalogs that know of entries beyond `base`.
 fn newer_catalogs<'a>(
     survivors: &'a [Inventory],
     base: &'a State,
@@ -31,13 +34,16 @@ pub(super) fn nodes(survivors: &[Inventory], base: &State) -> Nodes {
     let mut nodes: Nodes = survivors.iter().map(up).collect();
     let newest = newer_catalogs(survivors, base).max_by_key(|catalog| catalog.applied);
     for former in newest.map_or(&*base.nodes, |catalog| &catalog.nodes).values() {
+        // The pools of the former node that are accounted for, with their present nodes.
         let found: BTreeMap<_, _> = former
             .pools
             .iter()
             .filter_map(|pool| Some((pool.id, owner(&nodes, pool.id)?)))
             .collect();
+        // Without pools to compare, the id has to do.
         let namesake =
             nodes.get(&former.node).filter(|node| node.pools.is_empty() || former.pools.is_empty());
+        // The heir is the node that continues the former one, and takes over its missing pools.
         let heir = found.values().next().copied().or(namesake.map(|node| node.node));
         if let Some(heir) = heir.and_then(|heir| nodes.get_mut(&heir)) {
             heir.inherit(former, |pool| !found.contains_key(&pool));
@@ -65,6 +71,20 @@ const PLACEHOLDER_GAP: u64 = 500;
 /// The newest records of every volume, most recently changed first, with their replicas assigned to
 /// `nodes`.
 pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> Vec<CatalogEntry> {
+    let found: BTreeMap<ReplicaId, PoolId> = survivors
+        .iter()
+        .flat_map(|survivor| &survivor.replicas)
+        .flat_map(|(pool, replicas)| replicas.iter().map(|found| (found.replica, *pool)))
+        .collect();
+    let mut entries = newest_entries(survivors, base);
+    for entry in &mut entries {
+        assign_replicas(entry, &found, survivors, base, nodes);
+    }
+    entries
+}
+
+/// For each volume the entry with the highest index, from `base` or a newer catalog, highest first.
+fn newest_entries(survivors: &[Inventory], base: &State) -> Vec<CatalogEntry> {
     let of_base = base.volumes.values().map(|volume| CatalogEntry {
         applied: base.applied,
         volume: volume.clone(),
@@ -82,36 +102,37 @@ pub(super) fn volumes(survivors: &[Inventory], base: &State, nodes: &Nodes) -> V
     all.sort_by_key(|entry| Reverse(entry.applied));
     let mut seen = BTreeSet::new();
     all.retain(|entry| seen.insert(entry.volume.volume));
+    all
+}
 
-    let found: BTreeMap<_, _> = survivors
-        .iter()
-        .flat_map(|survivor| &survivor.replicas)
-        .flat_map(|(pool, replicas)| replicas.iter().map(|found| (found.replica, *pool)))
-        .collect();
-    let assign = |mut entry: CatalogEntry| {
-        let applied = entry.applied;
-        entry.volume.replicas.retain(|id, replica| {
-            // A replica that has become an orphan since must not get its record back (R31).
-            let is_orphan = newer_catalogs(survivors, base)
-                .any(|catalog| catalog.applied > applied && catalog.orphans.contains_key(id));
-            if is_orphan {
-                return false;
-            }
-            // A pool that is newer than the record and lacks the replica has deleted it.
-            let catalog =
-                survivors.iter().find_map(|survivor| survivor.catalogs.get(&replica.pool));
-            let pool_is_newer = catalog.is_some_and(|catalog| catalog.applied > applied);
-            let pool = match found.get(id) {
-                Some(pool) => *pool,
-                None if pool_is_newer => return false,
-                None => replica.pool,
-            };
-            let Some(node) = owner(nodes, pool) else { return false };
-            replica.node = node;
-            replica.pool = pool;
-            true
-        });
-        entry
-    };
-    all.into_iter().map(assign).collect()
+/// Points each replica of `entry` to the pool in which it was `found`, or else to its recorded pool, and
+/// to the node that has this pool now. Drops the replicas that no longer belong to the volume.
+fn assign_replicas(
+    entry: &mut CatalogEntry,
+    found: &BTreeMap<ReplicaId, PoolId>,
+    survivors: &[Inventory],
+    base: &State,
+    nodes: &Nodes,
+) {
+    let applied = entry.applied;
+    entry.volume.replicas.retain(|id, replica| {
+        // A replica that has become an orphan since must not get its record back (R31).
+        let is_orphan = newer_catalogs(survivors, base)
+            .any(|catalog| catalog.applied > applied && catalog.orphans.contains_key(id));
+        if is_orphan {
+            return false;
+        }
+        // A pool that is newer than the record and lacks the replica has deleted it.
+        let catalog = survivors.iter().find_map(|survivor| survivor.catalogs.get(&replica.pool));
+        let pool_is_newer = catalog.is_some_and(|catalog| catalog.applied > applied);
+        let pool = match found.get(id) {
+            Some(pool) => *pool,
+            None if pool_is_newer => return false,
+            None => replica.pool,
+        };
+        let Some(node) = owner(nodes, pool) else { return false };
+        replica.node = node;
+        replica.pool = pool;
+        true
+    });
 }

@@ -4,7 +4,10 @@ use super::forks::Fork;
 use super::inventory::{Fate, Inventory, VolumePlan};
 use crate::newest::Newest;
 use crate::pool::as_found;
-use metadata::{Attachment, CatalogEntry, Lifecycle, ReplicaState, SnapshotState, State, Volume};
+use metadata::{
+    Attachment, CatalogEntry, Lifecycle, Replica, ReplicaState, Snapshot, SnapshotState, State,
+    Volume,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use store::ReplicaInfo;
 use types::{Epoch, ReplicaId};
@@ -25,15 +28,7 @@ pub(super) fn recover(
     if record.replicas.is_empty() {
         return None;
     }
-    let recorded = |info: &&ReplicaInfo| {
-        record.replicas.get(&info.replica).is_some_and(|r| r.incarnation == info.incarnation)
-    };
-    let found: Vec<_> = survivors
-        .iter()
-        .flat_map(|survivor| survivor.replicas.values().flatten())
-        .filter(recorded)
-        .cloned()
-        .collect();
+    let found = found_replicas(record, survivors);
     let mut fate = Fate::Intact;
     let mut notes = Vec::new();
     if !record.is_deleted() {
@@ -44,7 +39,7 @@ pub(super) fn recover(
             notes.push(format!("it was called {:?}, as a newer volume is", record.name));
             record.name = format!("recovered-{}", record.volume);
         }
-        let Newest { mut in_sync, doubt } = fork.newest(record, &found);
+        let Newest { mut in_sync, doubt } = fork.choose_replicas(record, &found);
         // Going back to a replica that is known to be stale is a salvage, and a decision of its own.
         if in_sync.is_empty() || (doubt.is_some() && in_sync.is_disjoint(&record.isr)) {
             fate = Fate::Unavailable;
@@ -70,6 +65,16 @@ pub(super) fn recover(
     end_attachment(record, &found, state);
     keep_snapshots(entry, &found, state, &mut notes);
     Some(VolumePlan { volume: entry.volume.volume, fate, notes })
+}
+
+/// The replicas of `record` that the survivors have, in their recorded incarnations.
+fn found_replicas(record: &Volume, survivors: &[Inventory]) -> Vec<ReplicaInfo> {
+    let all = survivors.iter().flat_map(|survivor| survivor.replicas.values().flatten());
+    all.filter(|info| {
+        record.replicas.get(&info.replica).is_some_and(|r| r.incarnation == info.incarnation)
+    })
+    .cloned()
+    .collect()
 }
 
 /// A warning if the absent nodes could have salvaged the volume. That takes no in-sync replica, so
@@ -106,14 +111,24 @@ fn preferred(
     Some(chosen)
 }
 
-/// Makes `in_sync` the ISR, and keeps only the replicas that were found. An absent one may be
-/// written by its former cluster at this very moment, so no resync may rely on its history.
+/// Makes `in_sync` the ISR, and the rest of `record` agree with the replicas that were `found`.
 fn match_pools(
     record: &mut Volume,
     in_sync: &BTreeSet<ReplicaId>,
     found: &[ReplicaInfo],
     notes: &mut Vec<String>,
 ) {
+    let members: Vec<&ReplicaInfo> =
+        found.iter().filter(|info| in_sync.contains(&info.replica)).collect();
+    match_replicas(record, found);
+    match_size(record, &members, found);
+    match_lifecycle(record, &members, notes);
+    *record = record.clone().continued_from(&Vec::from_iter(members.into_iter().map(as_found)));
+}
+
+/// Keeps only the replicas that were found. An absent one may be written by its former cluster at this
+/// very moment, so no resync may rely on its history.
+fn match_replicas(record: &mut Volume, found: &[ReplicaInfo]) {
     let nodes: Vec<_> = record.replicas.values().map(|replica| replica.node).collect();
     record.replicas.retain(|id, replica| {
         let Some(found) = found.iter().find(|info| info.replica == *id) else { return false };
@@ -132,27 +147,35 @@ fn match_pools(
         }
         true
     });
-    let members = || found.iter().filter(|info| in_sync.contains(&info.replica));
-    let smallest = members().map(|info| info.size).min().unwrap_or(record.size);
+}
+
+/// Sets the size that all ISR `members` have. If a replica or the record is larger, the volume is
+/// expanded to that size (R25).
+fn match_size(record: &mut Volume, members: &[&ReplicaInfo], found: &[ReplicaInfo]) {
+    let smallest = members.iter().map(|info| info.size).min().unwrap_or(record.size);
     let largest = found.iter().map(|info| info.size).fold(record.reserved(), u64::max);
     if largest > record.reserved() {
         record.requested_size = largest;
     }
     record.size = smallest;
     record.expanding = (largest > smallest).then_some(largest);
-    if record.lifecycle != Lifecycle::Live {
-        // Populating it again would overwrite what a later attachment wrote.
-        let used_since = members().any(|info| info.sealed > record.epoch);
-        record.lifecycle = Lifecycle::Live;
-        match record.source.filter(|source| source.snapshot().is_none()) {
-            Some(source) if used_since => {
-                notes.push(format!("its restore from {source} may be incomplete"))
-            }
-            Some(_) => record.lifecycle = Lifecycle::Populating,
-            None => {}
-        }
+}
+
+/// Makes a volume that was incomplete live, unless it still has to be populated from outside the cluster.
+fn match_lifecycle(record: &mut Volume, members: &[&ReplicaInfo], notes: &mut Vec<String>) {
+    if record.lifecycle == Lifecycle::Live {
+        return;
     }
-    *record = record.clone().continued_from(&Vec::from_iter(members().map(as_found)));
+    // Populating it again would overwrite what a later attachment wrote.
+    let used_since = members.iter().any(|info| info.sealed > record.epoch);
+    record.lifecycle = Lifecycle::Live;
+    match record.source.filter(|source| source.snapshot().is_none()) {
+        Some(source) if used_since => {
+            notes.push(format!("its restore from {source} may be incomplete"))
+        }
+        Some(_) => record.lifecycle = Lifecycle::Populating,
+        None => {}
+    }
 }
 
 /// Supersedes every engine of the old generation. The workload of an absent node fails over as
@@ -194,21 +217,7 @@ fn keep_snapshots(
         snapshot.replicas = record.replicas.keys().filter(has_it).copied().collect();
     }
     if record.lifecycle == Lifecycle::SnapshotsOnly {
-        // Snapshots never change, so the replicas that have most of them are in sync.
-        let ready =
-            || entry.snapshots.iter().filter(|snapshot| snapshot.state == SnapshotState::Ready);
-        let count =
-            |id: &ReplicaId| ready().filter(|snapshot| snapshot.replicas.contains(id)).count();
-        let rank = |replica: &metadata::Replica| {
-            (replica.state == ReplicaState::Ready, count(&replica.replica))
-        };
-        let best = record.replicas.values().map(rank).max();
-        record.isr = record
-            .replicas
-            .values()
-            .filter(|replica| Some(rank(replica)) == best)
-            .map(|replica| replica.replica)
-            .collect();
+        record.isr = replicas_with_most_snapshots(record, &entry.snapshots);
     }
     entry.snapshots.retain_mut(|snapshot| {
         if snapshot.state == SnapshotState::Deleting {
@@ -224,4 +233,29 @@ fn keep_snapshots(
         snapshot.state = SnapshotState::Ready;
         complete
     });
+}
+
+/// The ISR of a deleted volume. Snapshots never change, so the replicas that have most of them are in
+/// sync. A ready replica outranks any other.
+fn replicas_with_most_snapshots(record: &Volume, snapshots: &[Snapshot]) -> BTreeSet<ReplicaId> {
+    let best = record.replicas.values().map(|replica| SnapshotRank::of(replica, snapshots)).max();
+    let all = record.replicas.values();
+    all.filter(|replica| Some(SnapshotRank::of(replica, snapshots)) == best)
+        .map(|replica| replica.replica)
+        .collect()
+}
+
+/// Greater is better, and the first field decides.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SnapshotRank {
+    is_ready: bool,
+    ready_snapshots: usize,
+}
+
+impl SnapshotRank {
+    fn of(replica: &Replica, snapshots: &[Snapshot]) -> Self {
+        let ready = snapshots.iter().filter(|snapshot| snapshot.state == SnapshotState::Ready);
+        let own = ready.filter(|snapshot| snapshot.replicas.contains(&replica.replica));
+        Self { is_ready: replica.state == ReplicaState::Ready, ready_snapshots: own.count() }
+    }
 }

@@ -12,6 +12,29 @@ use crate::format::span::Span;
 use crate::pool::{DiskData, Pool};
 use crate::slab::Key;
 
+/// A block that the checked version does not share with the base.
+struct Unshared {
+    /// Its offset in the volume.
+    offset: u64,
+    /// Its offset in the pool, if it is allocated.
+    stored: Option<u64>,
+}
+
+/// One disk read of a check.
+struct Read {
+    /// Its offset in the request.
+    within: u64,
+    span: Span,
+}
+
+impl Read {
+    /// Whether the block at `within` and at pool offset `stored` comes next, in the request and on the disk.
+    fn is_followed_by(&self, within: u64, stored: u64) -> bool {
+        self.within + self.span.len == within && self.span.end() == stored
+    }
+}
+
+/// Validates a check and submits all its reads. Blocks that are shared with the base are not read.
 pub(super) fn begin(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -31,25 +54,25 @@ pub(super) fn begin(
     }
     pool.clear_suspect(caller.replica, offset);
 
-    let mut blocks = Vec::new();
-    // Each read is an offset in the request, and a span of the pool.
-    let mut reads: Vec<(u64, Span)> = Vec::new();
-    for (at, stored) in unshared(pool, caller.replica, version, base, scope) {
-        blocks.resize((len / BLOCK) as usize, Block::Shared);
-        let within = at - offset;
-        match (stored, reads.last_mut()) {
-            (None, _) => blocks[(within / BLOCK) as usize] = Block::Verified(Digest::ZEROS),
-            (Some(stored), Some((from, Span { offset: start, len })))
-                if *from + *len == within && *start + *len == stored =>
-            {
-                *len += BLOCK;
-            }
-            (Some(stored), _) => reads.push((within, Span::block(stored))),
+    let unshared = unshared(pool, caller.replica, version, base, scope);
+    // An empty reply means that all blocks are shared.
+    let count = if unshared.is_empty() { 0 } else { (len / BLOCK) as usize };
+    let mut blocks = vec![Block::Shared; count];
+    let mut reads: Vec<Read> = Vec::new();
+    for block in unshared {
+        let within = block.offset - offset;
+        let Some(stored) = block.stored else {
+            blocks[(within / BLOCK) as usize] = Block::Verified(Digest::ZEROS);
+            continue;
+        };
+        match reads.last_mut() {
+            Some(last) if last.is_followed_by(within, stored) => last.span.len += BLOCK,
+            _ => reads.push(Read { within, span: Span::block(stored) }),
         }
     }
 
     let key = sessions.begin(caller, OpKind::Check(Check { scope, blocks }));
-    for (within, span) in reads {
+    for Read { within, span } in reads {
         sessions.submitted(key, 1);
         pool.check(key, within as u32, span, caller.instance, scope.trust, out);
     }
@@ -57,15 +80,15 @@ pub(super) fn begin(
     Ok(())
 }
 
-/// The blocks of `version` that it does not share with `base`: the offset of each in the volume, and in the
-/// pool if it is allocated.
+/// The blocks of `version` that it does not share with `base`, ascending. Without a base, these are
+/// its allocated blocks.
 fn unshared(
     pool: &Pool,
     index: ReplicaIndex,
     version: Option<Version>,
     base: Option<Version>,
     Scope { offset, len, .. }: Scope,
-) -> Vec<(u64, Option<u64>)> {
+) -> Vec<Unshared> {
     let versions = pool.state().versions(index);
     let layout = pool.state().layout();
     let locate = |version, at| pool.span(index, version, at, BLOCK).map(|span| span.offset);
@@ -78,9 +101,10 @@ fn unshared(
             at += layout.extent_size - within;
             continue;
         }
+        // Different extents may still share a block, through the hole of a redirect extent.
         let stored = locate(version, at);
         if stored != base.and_then(|base| locate(Some(base), at)) {
-            blocks.push((at, stored));
+            blocks.push(Unshared { offset: at, stored });
         }
         at += BLOCK;
     }
@@ -105,6 +129,7 @@ pub(super) fn read_ended(
     check.blocks[within as usize / BLOCK as usize..][..found.len()].copy_from_slice(found);
     let scope = check.scope;
 
+    // The replica or the snapshot may have been deleted during the read.
     let replica = pool.state().replica(index);
     let version = replica.and_then(|replica| replica.version(scope.snapshot));
     let Some((replica, _)) = replica.zip(version) else {
@@ -119,6 +144,7 @@ pub(super) fn read_ended(
             Some(errno) => Event::ReadError { replica, offset, errno },
             None => Event::ChecksumMismatch { replica, offset },
         }));
+        // No engine will get this reply, so a later one has to be asked to check the region.
         if !is_awaited {
             pool.suspect(index, offset);
         }

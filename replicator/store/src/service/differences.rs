@@ -10,8 +10,27 @@ use crate::state::PoolState;
 /// A reply ends with the region in which it has examined this many extents.
 const EXTENTS_PER_REPLY: usize = 8192;
 
-/// The head (`None`) or a snapshot's version, with its size in bytes.
-type Content = (Option<Version>, u64);
+/// One side of a comparison.
+#[derive(Clone, Copy)]
+struct Content {
+    /// `None` for the head.
+    version: Option<Version>,
+    /// In bytes.
+    size: u64,
+}
+
+impl Content {
+    /// The head (`None`) or a snapshot of replica `index`.
+    fn of(state: &PoolState, index: ReplicaIndex, snapshot: Option<SnapshotId>) -> Option<Self> {
+        let (version, size) = state[index].version(snapshot)?;
+        Some(Self { version, size })
+    }
+
+    /// A snapshot of any replica in the family of replica `index`.
+    fn in_family(state: &PoolState, index: ReplicaIndex, snapshot: SnapshotId) -> Option<Self> {
+        state.versions(index).members().find_map(|member| Self::of(state, member, Some(snapshot)))
+    }
+}
 
 /// Compares `snapshot`, or the head, with `base`, or with an empty volume, from region `first` on. The base
 /// may be a snapshot of any replica of the family.
@@ -22,14 +41,14 @@ pub(super) fn list(
     base: Option<SnapshotId>,
     first: u32,
 ) -> Result<Reply, WireError> {
-    let content = state[index].version(snapshot).ok_or(WireError::NoSnapshot)?;
-    let in_family = |base| {
-        let mut members = state.versions(index).members();
-        members.find_map(|member| state[member].version(Some(base))).ok_or(WireError::NoSnapshot)
+    let content = Content::of(state, index, snapshot).ok_or(WireError::NoSnapshot)?;
+    let base = match base {
+        Some(base) => Some(Content::in_family(state, index, base).ok_or(WireError::NoSnapshot)?),
+        None => None,
     };
-    let base = base.map(in_family).transpose()?;
     let layout = state.layout();
-    let size = content.1;
+    let size = content.size;
+    // Each region with the mask of its chunks, as the reply has them.
     let mut listed: Vec<(u32, u64)> = Vec::new();
     if first as usize >= regions(size) {
         return Ok(Reply::Dirty { since: None, regions: listed, next: None });
@@ -40,6 +59,7 @@ pub(super) fn list(
     let range = layout.logical_range(u64::from(first) * REGION, size);
     for (examined, logical) in state.versions(index).used_by_family(range).enumerate() {
         let region = layout.region_of(logical).0;
+        // The next reply starts at a region, so this one must not end within one.
         if examined >= EXTENTS_PER_REPLY && region != previous {
             next = Some(region);
             break;
@@ -60,7 +80,7 @@ fn changed_chunks(
     state: &PoolState,
     index: ReplicaIndex,
     logical: LogicalExtent,
-    (version, size): Content,
+    Content { version, size }: Content,
     base: Option<Content>,
 ) -> u64 {
     let versions = state.versions(index);
@@ -69,23 +89,24 @@ fn changed_chunks(
     let start = u64::from(logical.0) * layout.extent_size;
     let end = size.min(start + layout.extent_size);
     let here = versions.physical_in(version, logical);
-    let in_base = base.and_then(|(version, _)| versions.physical_in(version, logical));
+    let in_base = base.and_then(|base| versions.physical_in(base.version, logical));
 
     // What a snapshot maps beyond its end is not part of it, and need not be the same on every replica.
-    let exceeds_base = in_base.is_some() && base.is_some_and(|(_, size)| end > size);
+    let exceeds_base = in_base.is_some() && base.is_some_and(|base| end > base.size);
     if exceeds_base {
         return dirty_chunks(region, &(start..end));
     }
     if here == in_base {
         return 0;
     }
+    // Two different extents are known to agree only if this one redirects directly to that of the base.
     let redirect = here.and_then(|physical| versions.family().redirect(logical, physical));
     let redirect = redirect
         .filter(|redirect| redirect.base == in_base || planted(Bug::DifferencesIgnoreChain));
     let Some(redirect) = redirect else {
         return dirty_chunks(region, &(start..end));
     };
-    // Its holes are read from the base.
+    // The holes of the redirect extent are read from the base, so only its own blocks may differ.
     let mut chunks = 0;
     for (block, offset) in (start..end).step_by(BLOCK as usize).enumerate() {
         if redirect.present.has(block as u8) {

@@ -72,18 +72,23 @@ impl Merge {
     }
 }
 
+/// The progress of a merge. Only a copy-back waits, and the merge of a sparse extent reads nothing.
 #[derive(Debug)]
 enum Stage {
     /// A copy-back waits for [`Merges::record`] and [`Merges::readers`].
     Waiting,
     Reading,
+    /// This many disk writes are in flight.
     Filling {
         writes: u32,
     },
+    /// It waits for the rest of the round, with which it shares the sync.
     Filled,
+    /// The round's sync is in progress. Afterwards the merge is logged, or is `Filled` again.
     Syncing,
 }
 
+/// Whether a round of merges is running, scheduled, or neither.
 #[derive(Clone, Copy, Debug, Default)]
 enum Pace {
     #[default]
@@ -98,6 +103,7 @@ enum Pace {
 
 #[derive(Debug, Default)]
 pub(super) struct Merges {
+    /// The merges in progress. The next round begins only when all of them have ended.
     round: BTreeMap<FamilyExtent, Merge>,
     pace: Pace,
     /// Data was read or written since the last round ended.
@@ -111,6 +117,7 @@ pub(super) struct Merges {
     over_limit: Vec<Key>,
     /// Requests that wait because holes are being filled.
     blocked: Vec<Key>,
+    /// Requests whose wait is over, for [`Self::next_woken`].
     woken: VecDeque<Key>,
     merged: u64,
     copied_back: u64,
@@ -221,8 +228,15 @@ impl Merges {
         if let Pace::Working { since } = self.pace
             && self.round.is_empty()
         {
-            let times = if self.backlog.is_urgent() { URGENT_DELAY_FACTOR } else { DELAY_FACTOR };
-            let times = if std::mem::take(&mut self.in_use) { times } else { 0 };
+            let was_in_use = std::mem::take(&mut self.in_use);
+            // Merges that disturb no request run back to back.
+            let times = if !was_in_use {
+                0
+            } else if self.backlog.is_urgent() {
+                URGENT_DELAY_FACTOR
+            } else {
+                DELAY_FACTOR
+            };
             self.sleep(pool, (pool.now().since(since) * times).min(MAX_DELAY), out);
             self.woken.extend(self.over_limit.drain(..));
         } else if !self.over_limit.is_empty()
@@ -247,17 +261,30 @@ impl Merges {
     pub(super) fn pump(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
         self.backlog.update(pool);
         if self.round.is_empty() {
-            let idle = matches!(self.pace, Pace::Idle);
-            let has_work = self.backlog.has_background_work(pool);
-            let space_is_awaited = self.is_freeing() && pool.space().has_postponed();
-            let only_writers_wait = idle && self.backlog.is_awaited() && !has_work;
-            let awaited = !self.over_limit.is_empty() || space_is_awaited || only_writers_wait;
-            if awaited || self.timer().is_some_and(|at| at <= pool.now()) {
-                self.begin_round(pool, sessions, out);
-            } else if idle && has_work {
-                self.sleep(pool, MAX_DELAY, out);
-            }
+            self.schedule_round(pool, sessions, out);
         }
+        self.sync_if_filled(pool);
+    }
+
+    /// Begins a round if a request waits for one or the delay is over. Otherwise starts the delay, if
+    /// there is work.
+    #[inline]
+    fn schedule_round(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
+        let idle = matches!(self.pace, Pace::Idle);
+        let has_work = self.backlog.has_background_work(pool);
+        let space_is_awaited = self.is_freeing() && pool.space().has_postponed();
+        let only_writers_wait = idle && self.backlog.is_awaited() && !has_work;
+        let awaited = !self.over_limit.is_empty() || space_is_awaited || only_writers_wait;
+        if awaited || self.timer().is_some_and(|at| at <= pool.now()) {
+            self.begin_round(pool, sessions, out);
+        } else if idle && has_work {
+            self.sleep(pool, MAX_DELAY, out);
+        }
+    }
+
+    /// Requests the round's sync once all its merges have written their data.
+    #[inline]
+    fn sync_if_filled(&mut self, pool: &mut Pool) {
         // A sync cannot confirm blocks that are still arriving.
         if self.round.keys().any(|extent| !pool.is_arriving(*extent))
             && self.round.values().all(|merge| matches!(merge.stage, Stage::Filled))
@@ -269,6 +296,8 @@ impl Merges {
         }
     }
 
+    /// Chooses the merges of a round and starts them. If there are none, the requests that wait for the
+    /// pool's limits are failed.
     fn begin_round(&mut self, pool: &mut Pool, sessions: &mut Sessions, out: &mut Vec<Output>) {
         let layout = *pool.state().layout();
         let others = if self.over_limit.is_empty() { Goal::Needed } else { Goal::All };
@@ -329,6 +358,7 @@ impl Merges {
             let is_waiting = matches!(merge.stage, Stage::Waiting);
             let Some(redirect) = merge.find(pool, *extent) else {
                 merge.physical = None;
+                // A merge that has begun stays in the round until its I/O has ended.
                 return !is_waiting;
             };
             if is_waiting && may_start {
@@ -354,7 +384,7 @@ impl Merges {
         }
     }
 
-    /// A read of a source ended.
+    /// Writes the `source` data that a merge has read. A merge that was aborted meanwhile leaves the round.
     pub(super) fn read_ended(
         &mut self,
         pool: &mut Pool,
@@ -373,16 +403,7 @@ impl Merges {
             Direction::Forward => layout.span(base).offset,
             Direction::Back => written_span(pool, &redirect).offset,
         };
-        let mut damage = None;
-        if let Some(bad) = source.unreadable.first()
-            && let Some(family) = pool.state().family(extent.0)
-        {
-            let replica = pool.state()[user(family, &redirect)].attrs().replica;
-            let first = layout.physical_at(start).1;
-            let offset = u64::from(extent.1.0) * layout.extent_size + first + bad.within;
-            out.push(Output::Event(Event::ReadError { replica, offset, errno: bad.errno }));
-            damage = Some(offset);
-        }
+        let damage = report_damage(pool, extent, &redirect, &source, start, out);
         // The data is not verified here. The copy inherits the source's checksums, so
         // a later read detects any corruption. As for all data, the exception is a power loss
         // while the region is in an open era (see `ChecksumTable`).
@@ -435,6 +456,26 @@ impl Merges {
             !confirmed
         });
     }
+}
+
+/// Reports the first unreadable block of `source`, which was read at pool offset `start`. Returns its
+/// volume offset.
+fn report_damage(
+    pool: &Pool,
+    (index, logical): FamilyExtent,
+    redirect: &RedirectExtent,
+    source: &DiskData,
+    start: u64,
+    out: &mut Vec<Output>,
+) -> Option<u64> {
+    let bad = source.unreadable.first()?;
+    let family = pool.state().family(index)?;
+    let replica = pool.state()[user(family, redirect)].attrs().replica;
+    let layout = pool.state().layout();
+    let (_, start_in_extent) = layout.physical_at(start);
+    let offset = u64::from(logical.0) * layout.extent_size + start_in_extent + bad.within;
+    out.push(Output::Event(Event::ReadError { replica, offset, errno: bad.errno }));
+    Some(offset)
 }
 
 /// The data that were read at pool offset `start`, with the marker of a lost block for each unreadable one.

@@ -20,9 +20,29 @@ use super::streams::Streams;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
-use crate::pool::{Demand, Pool, RecordSeq, Waiter};
+use crate::pool::{Demand, Grant, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
+
+/// Whether a request may submit its data now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(super) enum Readiness {
+    /// All its extents are mapped and unshared. The caller must submit the data in this step.
+    Ready,
+    /// The request will be woken, and then starts again. No extent was allocated.
+    Waiting,
+    /// The request has ended. No extent was allocated.
+    Refused,
+}
+
+/// What a write needs from the pool beyond the extents that it can overwrite in place.
+#[derive(Default)]
+struct Needs {
+    extents: Demand,
+    /// The blocks that go into holes of redirect or sparse extents.
+    redirected_blocks: usize,
+}
 
 /// Refuses a change that is out of bounds or belongs to a closed era. `what` names the request in
 /// the error.
@@ -76,7 +96,7 @@ fn needs_only_new_extents(pool: &Pool, index: ReplicaIndex, offset: u64, end: u6
 }
 
 /// Starts or resumes a write. It waits for the in-use mark (R9), the write-intent record (R17) and
-/// its extents, and then submits the data.
+/// its extents, and then submits the data. After each wait it runs again from the top.
 pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -107,16 +127,10 @@ pub(super) fn start(
     if !planted(Bug::IntentAfterData) && !pool.poll_durable(gate, Waiter::Op(key)) {
         return;
     }
-    if !prepare_extents(
-        pool,
-        sessions,
-        merges,
-        key,
-        index,
-        std::slice::from_ref(&(offset..end)),
-        out,
-    ) {
-        return;
+    let bytes = offset..end;
+    match prepare_extents(pool, sessions, merges, key, index, std::slice::from_ref(&bytes), out) {
+        Readiness::Ready => {}
+        Readiness::Waiting | Readiness::Refused => return,
     }
     let writes = match &content {
         Content::Data(data, crcs) => pool.write(key, index, offset, data, crcs, out),
@@ -132,9 +146,6 @@ pub(super) fn start(
 }
 
 /// Prepares the byte ranges `parts` for writing. No two of them may share a logical extent.
-///
-/// If it returns true, all their extents are mapped and unshared. Otherwise nothing was changed,
-/// and the request is waiting or has been refused.
 pub(super) fn prepare_extents(
     pool: &mut Pool,
     sessions: &mut Sessions,
@@ -143,75 +154,95 @@ pub(super) fn prepare_extents(
     index: ReplicaIndex,
     parts: &[Range<u64>],
     out: &mut Vec<Output>,
-) -> bool {
+) -> Readiness {
     if !pool.poll_write_out(index, parts, key)
         || !sessions.poll_ownership(pool, index, key)
         || !sessions.poll_repairs(index, parts, key)
     {
-        return false;
+        return Readiness::Waiting;
+    }
+    let Some(Needs { extents, redirected_blocks }) = poll_needs(pool, merges, key, index, parts)
+    else {
+        return Readiness::Waiting;
+    };
+    if redirected_blocks > 0
+        && !(merges.poll_limits(pool, extents, key) && pool.poll_redirected(redirected_blocks, key))
+    {
+        return Readiness::Waiting;
+    }
+    if extents.total() == 0 {
+        return Readiness::Ready;
+    }
+    if !pool.state().can_remap(extents.total() as usize) {
+        return refuse_for_space(pool, sessions, key, out);
+    }
+    match sessions.claim(pool, key, extents, out) {
+        Grant::Now => {}
+        Grant::Queued => return Readiness::Waiting,
+        Grant::Refused => return Readiness::Refused,
     }
     let layout = *pool.state().layout();
     let family = pool.state()[index].family();
-    let mut extents = Demand::default();
-    let mut redirected = 0;
+    for &Range { start: from, end: to } in parts {
+        merges.abort_discarded(pool, family, layout.logical_range(from, to));
+        pool.allocate(index, layout.logical_range(from, to));
+    }
+    Readiness::Ready
+}
+
+/// Counts what a write of `parts` needs. Returns `None` if one of its blocks may not be written yet,
+/// because an earlier redirected write is unconfirmed or a merge is filling it. `key` is then woken later.
+#[inline]
+fn poll_needs(
+    pool: &mut Pool,
+    merges: &mut Merges,
+    key: Key,
+    index: ReplicaIndex,
+    parts: &[Range<u64>],
+) -> Option<Needs> {
+    let layout = *pool.state().layout();
+    let family = pool.state()[index].family();
     let can_zero = pool.space().can_zero();
+    let mut needs = Needs::default();
     for &Range { start: from, end: to } in parts {
         if !pool.poll_confirmed(index, from..to, key) {
             // Merge this extent soon. A log-like writer that writes each block twice would
             // otherwise wait here for every block.
             merges.prioritize(pool, (family, layout.logical_at(from).0));
-            return false;
+            return None;
         }
         let versions = pool.state().versions(index);
         for logical in layout.logical_range(from, to).map(LogicalExtent) {
-            extents.unmapped += u32::from(versions.physical(logical).is_none());
-            extents.redirects += u32::from(versions.is_shared(logical));
+            needs.extents.unmapped += u32::from(versions.physical(logical).is_none());
+            needs.extents.redirects += u32::from(versions.is_shared(logical));
         }
-        if can_zero && extents.redirects == 0 && !versions.has_holes() {
+        // No block can be redirected then, so the loop below would find nothing.
+        if can_zero && needs.extents.redirects == 0 && !versions.has_holes() {
             continue;
         }
         for block in layout.blocks_in(from..to) {
             let hole = versions.is_hole(block);
             if hole && !merges.poll_holes((family, block.logical), key) {
-                return false;
+                return None;
             }
             let sparse = !can_zero && versions.physical(block.logical).is_none();
-            redirected += usize::from(hole || sparse || versions.is_shared(block.logical));
+            if hole || sparse || versions.is_shared(block.logical) {
+                needs.redirected_blocks += 1;
+            }
         }
     }
-    if redirected > 0
-        && !(merges.poll_limits(pool, extents, key) && pool.poll_redirected(redirected, key))
-    {
-        return false;
-    }
-    if extents.total() > 0 {
-        if !may_remap(pool, sessions, key, extents.total() as usize, out)
-            || !sessions.claim(pool, key, extents, out)
-        {
-            return false;
-        }
-        for &Range { start: from, end: to } in parts {
-            merges.abort_discarded(pool, family, layout.logical_range(from, to));
-            pool.allocate(index, layout.logical_range(from, to));
-        }
-    }
-    true
+    Some(needs)
 }
 
-/// Returns whether the pool's metadata have space for remapping this many `extents`. If not, refuses
-/// the request.
-pub(super) fn may_remap(
+/// Fails a request for whose changes to the extent map the pool's metadata have no space.
+pub(super) fn refuse_for_space(
     pool: &mut Pool,
     sessions: &mut Sessions,
     key: Key,
-    extents: usize,
     out: &mut Vec<Output>,
-) -> bool {
-    let fits = pool.state().can_remap(extents);
-    if !fits {
-        sessions.finish(pool, key, Reply::Failed(WireError::NoSpace), out);
-    }
-    fits
+) -> Readiness {
+    sessions.finish(pool, key, Reply::Failed(WireError::NoSpace), out);
+    Readiness::Refused
 }
 
 /// Notes that the request will be answered when `writes` disk writes have completed and `record` is

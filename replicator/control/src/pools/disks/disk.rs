@@ -1,4 +1,32 @@
 //! One disk: a path with a data thread, and the state of the pool that is found there (R13).
+//!
+//! # States
+//!
+//! ```text
+//! unexamined ──claim──▶ claimed ──serve──▶ open
+//!     │                  ▲   │              │
+//!     │            claim │   │ refusal      │ disk error, panic or refusal
+//!     │                  │   ▼              │
+//!     └────refusal─────▶ closed ◀───────────┘
+//! ```
+//!
+//! The state is in three fields of the [`View`], which only the methods of [`Disk`] change:
+//!
+//! | state | `closed` | `claimed` | `examined` |
+//! |---|---|---|---|
+//! | unexamined | `Some(Failing)` | false | false, until [`Disk::mark_examined`] |
+//! | claimed | as before the claim | true | true |
+//! | open | `None` | true | true |
+//! | closed | the reason | false | true |
+//!
+//! Leaving the open state draws a new boot id (R9). A failed attempt to reopen the pool does not.
+//!
+//! # Lock order
+//!
+//! - `Pools::changes`, then [`Disk::device`], then `Disks::claims`.
+//! - [`Disk::orphan_operation`], then [`Disk::catalog`].
+//!
+//! The lock inside the view's channel comes last, and is never held across an `await`.
 
 use super::error::{DiskError, after};
 use crate::clock::boottime;
@@ -49,6 +77,7 @@ pub(crate) struct View {
 }
 
 impl View {
+    /// Why the pool is closed, or else whether its disk is on probation.
     pub(crate) fn state(&self) -> PoolState {
         let unreliable = self.history.on_probation(boottime());
         self.closed.unwrap_or(if unreliable { PoolState::Unreliable } else { PoolState::InService })
@@ -59,6 +88,7 @@ impl View {
         self.history.backoff(self.closed == Some(PoolState::BackingFull), boottime())
     }
 
+    /// Enters the closed state from any other, and releases the claim.
     fn close(&mut self, state: PoolState, error: String) {
         let was_open = self.closed.replace(state).is_none();
         if was_open {
@@ -106,8 +136,9 @@ impl Disk {
         let closed = Some(PoolState::Failing);
         let error = "it has not responded yet".into();
         let mut view = View { closed, error, boot: BootId(runtime::new_uuid()), ..View::default() };
-        // This starts the backoff, and counts as no error.
-        view.history.closed(true, boottime());
+        // This starts the backoff. Only a lack of space counts as no error of the disk.
+        let out_of_space = true;
+        view.history.closed(out_of_space, boottime());
         Self {
             config,
             origin,
@@ -156,18 +187,18 @@ impl Disk {
     }
 
     /// Records that the data thread has closed the pool because of `errno`.
-    pub(crate) fn closed(&self, errno: i32) {
+    pub(crate) fn record_io_error(&self, errno: i32) {
         let error = io::Error::from_raw_os_error(errno).to_string();
         self.view.send_modify(|view| view.close(after(errno), error));
     }
 
     /// Records that the data thread has closed the pool because its store panicked.
-    pub(crate) fn panicked(&self, panic: &types::Panic) {
+    pub(crate) fn record_panic(&self, panic: &types::Panic) {
         self.view.send_modify(|view| view.close(PoolState::Failing, panic.to_string()));
     }
 
     /// Records why the pool is not open.
-    pub(crate) fn refused(&self, error: &DiskError) {
+    pub(crate) fn record_refusal(&self, error: &DiskError) {
         self.view.send_modify(|view| {
             view.close(error.state(), error.to_string());
             view.duplicate = matches!(error, DiskError::Duplicate { .. });
@@ -176,24 +207,30 @@ impl Disk {
     }
 
     /// Records the pool's new capacity.
-    pub(crate) fn expanded(&self, bytes: u64) {
+    pub(crate) fn set_capacity(&self, bytes: u64) {
         self.view.send_modify(|view| view.bytes = bytes);
     }
 
-    pub(super) fn examined(&self) {
+    /// Ends the wait of other disks for this one, without claiming a pool.
+    pub(super) fn mark_examined(&self) {
         self.view.send_modify(|view| view.examined = true);
     }
 
+    /// Whether this disk has `pool` open or is opening it.
     pub(super) fn has_claimed(&self, pool: PoolId) -> bool {
         let view = self.view.borrow();
         view.claimed && view.pool == Some(pool)
     }
 
+    /// Reserves `pool` for this disk. The caller holds `Disks::claims`, and has checked that no other disk
+    /// has claimed the pool.
     pub(super) fn claim(&self, pool: PoolId) {
         self.view.send_modify(|view| {
+            // The errors of another pool do not count against this one.
             if view.pool.replace(pool).is_some_and(|before| before != pool) {
                 view.history = History::default();
             }
+            // The disk has responded, so the placeholder from `Disk::new` is no longer true.
             if !view.examined {
                 view.error.clear();
             }

@@ -172,7 +172,7 @@ impl Disks {
         if disk.open_pool().is_some() || !self.contains(disk) {
             return Ok(());
         }
-        self.try_open(disk).await.inspect_err(|error| disk.refused(error))
+        self.try_open(disk).await.inspect_err(|error| disk.record_refusal(error))
     }
 
     async fn try_open(&self, disk: &Arc<Disk>) -> Result<(), DiskError> {
@@ -239,7 +239,7 @@ impl Disks {
         let mut others = self.all().into_iter().filter(|other| !Arc::ptr_eq(other, disk));
         let Some(usual) = others.find(|other| other.path() == recorded.path) else { return };
         // Two disks that were swapped must not wait for each other.
-        disk.examined();
+        disk.mark_examined();
         let mut view = usual.watch();
         let _ = timeout(self.config.timeouts.disk, view.wait_for(|view| view.examined)).await;
     }

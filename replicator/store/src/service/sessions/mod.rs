@@ -397,24 +397,25 @@ impl Sessions {
         self.replicas.get(&index).map_or(0, |replica| replica.mutations)
     }
 
-    /// Returns whether the request may take these extents now. If not, it either waits for zeroed
-    /// extents or has been failed with `NoSpace`.
+    /// Asks for these extents. A request that is queued is woken later, and one that is refused has
+    /// been failed with `NoSpace`.
     pub(super) fn claim(
         &mut self,
         pool: &mut Pool,
         key: Key,
         extents: Demand,
         out: &mut Vec<Output>,
-    ) -> bool {
-        let Some(pending) = self.pending.get_mut(key) else { return false };
+    ) -> Grant {
+        let Some(pending) = self.pending.get_mut(key) else { return Grant::Refused };
         let claim =
             Claim { op: key, replica: pending.op.replica(), extents, queued: pending.queued };
-        match pool.claim(claim, out) {
-            Grant::Now => return true,
+        let grant = pool.claim(claim, out);
+        match grant {
+            Grant::Now => {}
             Grant::Queued => pending.queued = true,
             Grant::Refused => self.finish(pool, key, Reply::Failed(WireError::NoSpace), out),
         }
-        false
+        grant
     }
 
     /// Notes that a request has started to take effect, with `ios` additional disk operations. From

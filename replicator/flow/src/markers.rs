@@ -129,7 +129,9 @@ impl Markers {
     pub(crate) fn expire_oldest(&mut self) -> Option<Instant> {
         let marker = self.pending.pop_front()?;
         let sent = marker.sent;
-        self.load_mut(marker.size).marked -= marker.bytes;
+        if !planted(Bug::LeakWindow) {
+            self.load_mut(marker.size).marked -= marker.bytes;
+        }
         self.overdue.push_back(marker);
         Some(sent)
     }
@@ -148,11 +150,9 @@ impl Markers {
     /// Drops the markers of a link that has closed. They will never be acknowledged.
     pub(crate) fn remove(&mut self, link: u64) {
         for marker in self.pending.iter().filter(|marker| marker.link == link) {
-            if !planted(Bug::KeepClosedMarkers) {
-                match marker.size {
-                    Size::Small => self.small.marked -= marker.bytes,
-                    Size::Large => self.large.marked -= marker.bytes,
-                }
+            match marker.size {
+                Size::Small => self.small.marked -= marker.bytes,
+                Size::Large => self.large.marked -= marker.bytes,
             }
         }
         self.pending.retain(|marker| marker.link != link);

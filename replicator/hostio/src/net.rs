@@ -2,6 +2,7 @@
 
 use crate::ring::Fd;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::libc;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
     AddressFamily, MsgFlags, SockFlag, SockType, send, sendmsg, setsockopt, socket, sockopt,
@@ -24,6 +25,28 @@ pub fn tcp_socket(addr: &SocketAddr) -> io::Result<Fd> {
 pub fn set_nodelay(fd: &impl AsFd) -> io::Result<()> {
     setsockopt(fd, sockopt::TcpNoDelay, &true)?;
     Ok(())
+}
+
+/// Makes the kernel notice a peer that has vanished silently, and resend lost segments soon. If an option
+/// cannot be set, that only takes longer.
+pub fn detect_losses_early(socket: &impl AsFd) {
+    let _ = setsockopt(socket, sockopt::KeepAlive, &true);
+    let _ = setsockopt(socket, sockopt::TcpKeepIdle, &5);
+    let _ = setsockopt(socket, sockopt::TcpKeepInterval, &5);
+    let _ = setsockopt(socket, sockopt::TcpUserTimeout, &10_000);
+    // A connection with fewer than four segments in flight recovers from a loss only by a timeout. Those
+    // double by default, so four losses in a row at a full switch would silence it for 3 s.
+    let on: libc::c_int = 1;
+    // SAFETY: the kernel reads only the given number of bytes, which is the size of `on`.
+    unsafe {
+        libc::setsockopt(
+            socket.as_fd().as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_THIN_LINEAR_TIMEOUTS,
+            (&raw const on).cast(),
+            size_of_val(&on) as libc::socklen_t,
+        );
+    }
 }
 
 /// Prepares a socket for a ring by clearing O_NONBLOCK (which tokio sets, for example). The ring

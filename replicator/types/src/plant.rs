@@ -167,8 +167,8 @@ pub enum Bug {
     DropDsync,
     /// The bytes that a socket does not accept at once are never sent.
     LoseShortSend,
-    /// The markers of a closed link keep counting against its path's window.
-    KeepClosedMarkers,
+    /// A marker that is overdue counts against its path's window for ever.
+    LeakWindow,
     /// Flow control lets an ordered flush overtake the writes that it covers (R29).
     UnorderedFlush,
     /// A write is encrypted as if it began at the start of its block.
@@ -249,7 +249,7 @@ impl Bug {
         (Self::SkipWriteBackLog, "skip-write-back-log"),
         (Self::DropDsync, "drop-dsync"),
         (Self::LoseShortSend, "lose-short-send"),
-        (Self::KeepClosedMarkers, "keep-closed-markers"),
+        (Self::LeakWindow, "leak-window"),
         (Self::UnorderedFlush, "unordered-flush"),
         (Self::EncryptAtBlockStart, "encrypt-at-block-start"),
     ];

@@ -7,7 +7,7 @@ mod tests;
 use super::tls::Tls;
 use credentials::{RemovedNodes, Subject, TlsIdentity};
 use hostio::{Completion, Fd, Op, Ring, Token};
-use nix::sys::socket::{SockaddrStorage, getpeername, setsockopt, sockopt};
+use nix::sys::socket::{SockaddrStorage, getpeername};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -86,12 +86,7 @@ impl Conn {
     }
 
     pub(super) fn new(owner: u32, fd: Fd, purpose: Purpose, now: Instant) -> Self {
-        // These options let the kernel detect a peer that vanished silently. If they cannot be set,
-        // detection is only slower.
-        let _ = setsockopt(&fd, sockopt::KeepAlive, &true);
-        let _ = setsockopt(&fd, sockopt::TcpKeepIdle, &5);
-        let _ = setsockopt(&fd, sockopt::TcpKeepInterval, &5);
-        let _ = setsockopt(&fd, sockopt::TcpUserTimeout, &10_000);
+        hostio::net::detect_losses_early(&fd);
         Self {
             purpose,
             since: now,

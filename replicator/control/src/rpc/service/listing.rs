@@ -25,13 +25,13 @@ impl ControlService {
             ClusterView::Members => api::GetClusterResponse::default(),
             ClusterView::Full => {
                 let (shown, deleted) = state.volumes.values().partition(is_shown);
-                self.report(state, shown, deleted)
+                self.list_with_summary(state, shown, deleted)
             }
             ClusterView::NeedsAttention => {
                 let ids = self.needing_attention(state);
                 let shown = ids.iter().filter_map(|id| shown_volume(state, id)).collect();
                 let deleted = damaged(state).filter(|volume| !is_shown(volume)).collect();
-                self.report(state, shown, deleted)
+                self.list_with_summary(state, shown, deleted)
             }
             ClusterView::Changes => self.changes(state, term, request.since.as_ref()),
         }
@@ -39,7 +39,7 @@ impl ControlService {
 
     /// Lists the given volumes with the reasons that block their rebuilds, and adds the backups and the
     /// stalled jobs of the whole cluster. The `deleted` volumes remain only for their snapshots.
-    fn report(
+    fn list_with_summary(
         &self,
         state: &State,
         shown: Vec<&Volume>,

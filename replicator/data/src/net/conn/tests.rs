@@ -4,6 +4,7 @@
 use super::*;
 use credentials::CertificateAuthority;
 use hostio::Uring;
+use nix::sys::socket::{setsockopt, sockopt};
 use std::net::TcpListener;
 use std::time::Duration;
 use types::ClusterId;

@@ -1,11 +1,12 @@
 //! Attaching, fencing and stopping (R2, R3, R8, R10, R14, R20, R22).
 
-use super::replica::Replica;
+use super::host::{is_flush, is_hash, write_request};
 use super::world::{RaftMode, SIZE, World};
 use crate::Input;
 use crate::core::{Join, MemberState};
 use core::time::Duration;
-use types::{BlockOp, IoError};
+use types::{BlockOp, Era, IoError};
+use wire::Request;
 
 pub(super) const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -76,11 +77,8 @@ fn attach_after_a_clean_stop_keeps_all_members_without_comparing() {
     world.run(ms(200));
     assert_eq!(world.slots[slot].stopped, Some(true));
     for replica in &world.replicas {
-        assert_eq!((replica.in_use, replica.durable_value(3)), (None, replica.value(3)));
-        assert!(
-            replica.last_closed > *replica.intents.values().max().unwrap()
-                || replica.eras.len() == 1
-        );
+        assert_eq!((replica.is_clean(), replica.durable_value(3)), (true, replica.value(3)));
+        assert!(replica.info().last_closed >= replica.intent(0), "the era of the write is closed");
     }
     let next = world.attach(1, &[]);
     world.run(ms(100));
@@ -88,7 +86,11 @@ fn attach_after_a_clean_stop_keeps_all_members_without_comparing() {
     assert_eq!(world.slots[next].resynced, [0; 0]);
     let flush = world.io(next, BlockOp::Flush);
     world.run(ms(10));
-    assert_eq!((world.result(flush), world.replicas[0].flushes), (Some(Ok(())), 1), "skipped");
+    assert_eq!(
+        (world.result(flush), world.replicas[0].link.flushes()),
+        (Some(Ok(())), 1),
+        "skipped"
+    );
 }
 
 /// Each replica ends its session after replying to the close, while the other may still be closing.
@@ -116,7 +118,7 @@ fn stop_with_a_dead_member_is_clean_only_if_the_isr_shrinks() {
     world.step(slot, Input::Stop);
     world.run(ms(6000));
     assert_eq!(world.slots[slot].stopped, Some(false), "the ISR could not be changed");
-    assert!(world.replicas.iter().all(|r| r.in_use.is_some()));
+    assert!(world.replicas.iter().all(|r| !r.is_clean()));
 
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
@@ -126,7 +128,7 @@ fn stop_with_a_dead_member_is_clean_only_if_the_isr_shrinks() {
     world.step(slot, Input::Stop);
     world.run(ms(6000));
     assert_eq!((world.slots[slot].stopped, world.isr()), (Some(true), vec![0]));
-    assert!(world.replicas[1].in_use.is_some());
+    assert!(!world.replicas[1].is_clean());
 }
 
 /// The stop does not wait for the member, and marks no replica as clean (R20).
@@ -135,14 +137,14 @@ fn stop_ends_uncleanly_at_once_if_a_member_dies_during_the_flush() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
     world.run(ms(20));
-    world.replicas[1].stuck_until = world.now.after(ms(10_000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(10_000));
     world.step(slot, Input::Stop);
     world.run(ms(10));
-    assert_eq!((world.replicas[0].flushes, world.replicas[1].flushes), (1, 0));
+    assert_eq!((world.replicas[0].link.flushes(), world.replicas[1].link.flushes()), (1, 0));
     world.kill(1, false);
     world.run(ms(1000));
     assert_eq!(world.slots[slot].stopped, Some(false));
-    assert!(world.replicas.iter().all(|replica| replica.in_use.is_some()));
+    assert!(world.replicas.iter().all(|replica| !replica.is_clean()));
 }
 
 /// This holds whichever step of the stop the failure hits (R20).
@@ -158,7 +160,7 @@ fn stop_is_clean_only_if_all_isr_members_have_closed() {
         world.kill(1, false);
         world.run(ms(1000));
         let stopped = world.slots[slot].stopped.expect("it ends soon");
-        let closed = world.isr().iter().all(|index| world.replicas[*index].in_use.is_none());
+        let closed = world.isr().iter().all(|index| world.replicas[*index].is_clean());
         assert!(!stopped || closed, "cut {cut}");
         clean[usize::from(stopped)] += 1;
     }
@@ -190,7 +192,7 @@ fn a_stop_waits_for_a_grow_that_is_undecided() {
     world.raft.mode = RaftMode::Normal;
     world.run(ms(2000));
     assert_eq!(world.slots[slot].stopped, Some(true));
-    assert!(world.replicas.iter().all(|r| r.in_use.is_none() && r.durable_value(3) == r.value(3)));
+    assert!(world.replicas.iter().all(|r| r.is_clean() && r.durable_value(3) == r.value(3)));
 }
 
 /// The network drops everything, so there is neither a reply nor a disconnect.
@@ -211,7 +213,7 @@ fn link_setup_is_retried_after_silent_packet_loss() {
 #[test]
 fn small_differences_are_reconciled_before_the_first_io() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].stuck_until = world.now.after(ms(50));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(50));
     world.write(slot, 255, 3, false);
     world.run(ms(10));
     world.crash(slot);
@@ -232,41 +234,29 @@ fn small_differences_are_reconciled_before_the_first_io() {
 #[test]
 fn target_is_flushed_again_after_its_source_changes() {
     let mut world = World::new(7, 3, &[0, 1, 2]);
-    for (index, replica) in world.replicas.iter_mut().enumerate() {
-        replica.preset(256, 5 + index as u64 % 2);
-        replica.in_use = Some(replica.boot);
+    world.replicas[1].preset(512, 6);
+    for replica in &mut world.replicas {
+        replica.prepare([write_request(256, 5, Era(1)), Request::Close { clean: false }]);
     }
-    let usual = world.disk;
     let next = world.attach(0, &[]);
-    world.replicas[1].stuck_until = world.now.after(ms(100));
-    let until_flushing = |world: &mut World, expected: bool| {
-        let end = world.now.after(ms(3000));
-        let flushing = |world: &World| {
-            let state = &world.slots[next].engine.core().member(2).state;
-            matches!(state, MemberState::Joining(Join::Flushing))
-        };
-        while flushing(world) != expected {
-            assert!(world.now < end);
-            world.run(Duration::from_micros(20));
-        }
-    };
-    let sync_slowly = |world: &mut World, time: u64| {
-        until_flushing(world, true);
-        world.disk = (time, time + 1);
-        world.run(ms(1));
-        world.disk = usual;
-    };
-    // The first flush ends while the second one is in flight.
-    sync_slowly(&mut world, 1_000_000_000);
+    // Replica 1 keeps its own block, and so has something to copy once it is the source.
+    world.replicas[1].link.slow_request = |request| ms(if request.is_change() { 1000 } else { 0 });
+    world.replicas[2].link.slow_reply = |request| ms(if is_flush(request) { 1000 } else { 0 });
+    world.run_until(|world| world.replicas[2].link.flushes() == 1);
+    assert_eq!(
+        world.slots[next].engine.core().member(2).state,
+        MemberState::Joining(Join::Flushing)
+    );
+    world.replicas[2].link.slow_reply = |_| ms(0);
+    world.replicas[2].link.slow_disk = |request| ms(if is_flush(request) { 800 } else { 0 });
     world.kill(0, false);
-    until_flushing(&mut world, false);
-    sync_slowly(&mut world, 800_000_000);
+    world.run_until(|world| world.replicas[2].link.has_unanswered(is_flush));
     while world.slots[next].activations.is_empty() {
         world.run(Duration::from_micros(20));
     }
     let replica = &world.replicas[2];
-    let synced = (0..560).all(|block| replica.durable_value(block) == replica.value(block));
-    assert!(synced || !world.slots[next].activations[0].contains(&2));
+    assert_eq!(replica.value(512), 6);
+    assert!(replica.durable_value(512) == 6 || !world.slots[next].activations[0].contains(&2));
     world.run(ms(5000));
     assert_eq!(world.isr(), [1, 2]);
 }
@@ -287,7 +277,7 @@ fn large_differences_do_not_delay_the_first_io() {
             world.run(Duration::from_micros(20));
         }
     }
-    world.replicas[1].stuck_until = world.now.after(ms(3000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(3000));
     world.run(ms(900));
     assert_eq!(world.slots[next].activations.len(), 0, "up to a second is spent");
     world.run(ms(200));
@@ -312,6 +302,7 @@ fn a_replica_that_lost_power_is_no_source_and_leaves() {
     world.crash(slot);
     world.kill(0, true);
     world.revive(0);
+    assert_eq!(world.replicas[0].value(3), 0);
     // Replica 0 is local, but only replica 1 is certain to have all writes.
     let next = world.attach(0, &[]);
     world.run(ms(4000));
@@ -328,10 +319,13 @@ fn after_power_loss_of_all_one_is_chosen() {
     world.write(slot, 300, 4, false);
     world.run(ms(10));
     world.crash(slot);
+    // The replica that is not chosen has kept more.
+    world.replicas[0].drive.survival = 100;
     (0..2).for_each(|r| {
         world.kill(r, true);
         world.revive(r);
     });
+    assert_ne!(world.replicas[0].value(300), world.replicas[1].value(300));
     let next = world.attach(1, &[]);
     world.run(ms(9000));
     assert_eq!(
@@ -368,8 +362,9 @@ fn without_any_member_the_attach_fails_in_time() {
 /// The replica would fail I/O beyond its end. Once resized, it rejoins normally (R25).
 #[test]
 fn replica_that_missed_an_expansion_is_left_out_until_resized() {
-    let mut world = World::new(1, 2, &[0, 1]);
-    world.replicas[1].size = SIZE / 2;
+    let mut world = World::with_size(1, 2, &[0, 1], SIZE / 2);
+    world.size = SIZE;
+    world.replicas[0].resize(SIZE);
     let slot = world.attach(0, &[]);
     world.run(ms(3000));
     assert_eq!(
@@ -379,7 +374,7 @@ fn replica_that_missed_an_expansion_is_left_out_until_resized() {
     let write = world.write(slot, 559, 1, false);
     world.run(ms(20));
     assert_eq!(world.result(write), Some(Ok(())));
-    world.replicas[1].size = SIZE;
+    world.replicas[1].resize(SIZE);
     world.run(ms(3000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
@@ -411,8 +406,8 @@ fn unnoticed_reboot_of_the_source_is_detected_before_it_serves_alone() {
     let mut world = with_unflushed_write();
     // Attach on a third node, so that neither replica is local.
     let next = world.attach(5, &[]);
-    world.run(ms(2));
-    world.replicas[1].stuck_until = world.now.after(ms(3000));
+    world.run_until(|world| world.replicas[1].link.has_unanswered(is_hash));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(3000));
     world.run(ms(500));
     world.reboot_unnoticed(0);
     world.run(ms(8000));
@@ -426,7 +421,7 @@ fn unnoticed_reboot_of_the_only_sealed_member_is_detected() {
     world.silence(1, ms(5000));
     let next = world.attach(5, &[]);
     // Replica 0 is sealed, and replica 1 is unreachable.
-    world.run(Duration::from_micros(500));
+    world.run_until(|world| world.slots[next].engine.core().member(0).is_up());
     world.reboot_unnoticed(0);
     world.run(ms(12_000));
     assert_recovered_from_second(&world, next);
@@ -497,8 +492,8 @@ fn an_older_image_is_failed_at_attach() {
     world.run(ms(20));
     assert_eq!(world.result(write), Some(Ok(())));
     world.slots[slot].alive = false;
-    let size = world.size;
-    world.restore(0, Replica::new(size));
+    let never_sealed = World::new(0, 1, &[0]).replicas[0].image();
+    world.restore(0, never_sealed);
     let next = world.attach(0, &[]);
     world.run(ms(8000));
     assert!(world.slots[next].engine.is_active(), "{:?}", world.slots[next].failed);
@@ -514,9 +509,9 @@ fn older_image_is_detected_by_its_last_closed_era() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 3, 2, false);
     world.run(ms(20));
-    let image = world.replicas[1].clone();
+    let image = world.replicas[1].image();
     world.run(ms(35_000));
-    assert_eq!(world.replicas[1].eras.len(), 1);
+    assert_eq!(world.replicas[1].link.closed_eras().len(), 1);
     world.restore(1, image);
     world.run(ms(5000));
     assert_eq!((world.isr(), world.slots[slot].replica_failed[0]), (vec![0], 1));
@@ -526,7 +521,7 @@ fn older_image_is_detected_by_its_last_closed_era() {
 #[test]
 fn clean_older_image_is_not_preferred_to_a_rebooted_member() {
     let (mut world, slot) = World::active(2);
-    let image = world.replicas[0].clone();
+    let image = world.replicas[0].image();
     world.write(slot, 3, 2, true);
     world.run(ms(35_000));
     world.write(slot, 3, 2, true);

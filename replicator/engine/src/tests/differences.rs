@@ -1,11 +1,12 @@
 //! What a resync reads when the extent maps tell it what differs (R19).
 
 use super::attach::ms;
-use super::replica::{EXTENT, SnapshotData};
+use super::host::{EXTENT, Host, is_hash, one_region_per_page, write_request};
 use super::snapshots::id;
-use super::world::{SIZE, World};
+use super::world::{SIZE, World, replica_id};
 use crate::Input;
-use types::{BLOCK, BlockOp, Epoch, Era, EraStamp, REGION};
+use types::{BLOCK, BlockOp, DIRTY_CHUNK, Era, REGION};
+use wire::Request;
 
 const SNAPSHOTS: u64 = 8;
 /// The data of the first snapshot.
@@ -35,6 +36,9 @@ fn with_old_snapshots() -> World {
 }
 
 fn rebuild(world: &mut World) {
+    for replica in &mut world.replicas {
+        replica.link.replace = one_region_per_page;
+    }
     world.revive(1);
     world.attach(0, &[]);
     world.run(ms(6000));
@@ -43,13 +47,22 @@ fn rebuild(world: &mut World) {
     world.assert_identical();
 }
 
+fn snapshot_bytes_read(replica: &Host) -> u64 {
+    let lengths = replica.link.served(|request| match request {
+        Request::ReadSnapshot { len, .. } => Some(u64::from(*len)),
+        _ => None,
+    });
+    lengths.sum()
+}
+
+/// The store lists a changed block as the chunk that contains it.
 #[test]
 fn rebuild_reads_each_extent_once_and_hashes_nothing() {
     let mut world = with_old_snapshots();
     rebuild(&mut world);
-    assert_eq!(world.replicas[0].bytes_hashed + world.replicas[1].bytes_hashed, 0);
-    assert_eq!(world.replicas[0].snapshot_bytes_read, FILLED + (SNAPSHOTS - 1) * EXTENT);
-    assert_eq!(world.replicas[1].data_writes * BLOCK, FILLED + SNAPSHOTS * EXTENT);
+    assert_eq!(world.replicas[0].link.count(is_hash) + world.replicas[1].link.count(is_hash), 0);
+    assert_eq!(snapshot_bytes_read(&world.replicas[0]), FILLED + (SNAPSHOTS - 1) * DIRTY_CHUNK);
+    assert_eq!(world.replicas[1].link.bytes_written(), FILLED + SNAPSHOTS * DIRTY_CHUNK);
 }
 
 /// The target has dropped a snapshot that the source is about to drop too. Its copy is the base of the
@@ -59,12 +72,12 @@ fn snapshot_from_before_the_target_left_is_copied_exactly() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 300, 1, false);
     world.run(ms(50));
-    world.snapshot(slot);
+    let snapshot = world.snapshot(slot);
     world.run(ms(100));
     world.write(slot, 5, 1, false);
     world.run(ms(65_000));
     world.kill(1, false);
-    world.replicas[1].snapshots.clear();
+    world.replicas[1].drop_snapshot(snapshot);
     world.write(slot, 301, 1, false);
     world.run(ms(2000));
     world.revive(1);
@@ -77,31 +90,43 @@ fn snapshot_from_before_the_target_left_is_copied_exactly() {
     world.assert_identical();
 }
 
-/// Makes replica 1 a clone of a relative that has the first snapshot's data, and a block of its own in a
-/// region that the volume has never written.
+/// Gives a relative a block of its own, in a region that the volume has never written, and takes the
+/// snapshot that serves as the seed.
+fn finish_seed() -> [Request; 3] {
+    [
+        write_request(SIZE / BLOCK - 1, 77, Era(2)),
+        Request::Snapshot { snapshot: id(1), size: SIZE },
+        Request::Close { clean: true },
+    ]
+}
+
+/// Makes replica 1 a clone of a relative that has the first snapshot's data, and a block of its own.
 fn seed_replica_1(world: &mut World) {
-    let mut values = world.committed[0].1.values.clone();
-    values.insert(SIZE / BLOCK - 1, 77);
-    for (block, value) in &values {
-        world.replicas[1].blocks.insert(*block, (*value, 0));
-    }
-    let target = &mut world.replicas[1];
-    target.durable = target.blocks.clone();
-    let cloned = EraStamp { epoch: Epoch(0), era: Era(1) };
-    target.last_closed = cloned;
-    target.intents = values.keys().map(|block| ((block * BLOCK / REGION) as u32, cloned)).collect();
-    for replica in &mut world.replicas {
-        replica.seed = Some((id(1), SnapshotData { size: SIZE, values: values.clone() }));
-    }
+    let (_, first) = &world.committed[0];
+    let writes = (0..FILLED / BLOCK).map(|block| write_request(block, first.value(block), Era(1)));
+    let mut target = Host::without_replica(replica_id(1), SIZE, world.rng.fork());
+    let relative = target.add_neighbour(SIZE);
+    target.prepare_replica(relative, writes.chain(finish_seed()));
+    target.create_from_seed(relative, id(1));
+    world.replicas[1] = target;
+}
+
+/// Puts that relative into the pool of replica 0 too, as a clone of the first snapshot.
+fn add_seed_to_source(world: &mut World) {
+    let (first, _) = world.committed[0];
+    let source = &mut world.replicas[0];
+    let relative = source.add_clone(first);
+    source.prepare_replica(relative, finish_seed());
 }
 
 #[test]
 fn seeded_replica_gets_only_what_differs_from_its_seed() {
     let mut world = with_old_snapshots();
     seed_replica_1(&mut world);
+    add_seed_to_source(&mut world);
     rebuild(&mut world);
-    assert_eq!(world.replicas[1].bytes_hashed, 0);
-    assert_eq!(world.replicas[1].data_writes * BLOCK, SNAPSHOTS * EXTENT);
+    assert_eq!(world.replicas[1].link.count(is_hash), 0);
+    assert_eq!(world.replicas[1].link.bytes_written(), SNAPSHOTS * DIRTY_CHUNK);
     assert_eq!(world.replicas[1].value(SIZE / BLOCK - 1), 0);
 }
 
@@ -109,8 +134,8 @@ fn seeded_replica_gets_only_what_differs_from_its_seed() {
 fn seed_that_the_source_lacks_is_compared_by_hashes() {
     let mut world = with_old_snapshots();
     seed_replica_1(&mut world);
-    world.replicas[0].seed = None;
     rebuild(&mut world);
-    assert_eq!(world.replicas[1].data_writes * BLOCK, SNAPSHOTS * EXTENT);
+    assert_ne!(world.replicas[1].link.count(is_hash), 0);
+    assert_eq!(world.replicas[1].link.bytes_written(), SNAPSHOTS * DIRTY_CHUNK);
     assert_eq!(world.replicas[1].value(SIZE / BLOCK - 1), 0);
 }

@@ -18,17 +18,12 @@ impl World {
 
     /// Makes replica `index` unreachable for 5 s, without restarting its process.
     fn partition(&mut self, index: usize) {
-        self.replicas[index].silent_until = self.now.after(ms(5000));
+        self.replicas[index].link.silent_until = self.now.after(ms(5000));
         self.cut(index, ms(5));
     }
 
-    fn forbid_hashes(&mut self) {
-        for replica in &mut self.replicas {
-            replica.extra = |request| {
-                assert!(!matches!(request, Request::Hash { .. }), "{request:?}");
-                ms(0)
-            };
-        }
+    fn bytes_hashed(&self) -> u64 {
+        self.replicas.iter().map(|replica| replica.link.bytes_hashed()).sum()
     }
 
     /// Waits for replica `index` to rejoin, and returns the progress of its resync.
@@ -40,38 +35,40 @@ impl World {
     }
 
     fn numbers(&self, index: usize) -> Vec<u32> {
-        self.replicas[index].points.iter().map(|point| point.number).collect()
+        Vec::from_iter(self.replicas[index].link.served(|request| match request {
+            Request::SyncPoint { number } => Some(*number),
+            _ => None,
+        }))
     }
 }
 
-/// Replica 1 is partitioned with a write in flight, misses another one, and returns. `meanwhile`
-/// runs during its absence.
-fn absence(meanwhile: fn(&mut World)) -> Progress {
+/// Replica 1 was partitioned with a write in flight, has missed another one, and is about to return.
+fn absence() -> (World, usize) {
     let (mut world, slot) = World::with_clean_bitmaps(2);
     world.write(slot, 9, 1, false);
     world.partition(1);
     world.run(ms(2000));
     assert_eq!(world.isr(), [0]);
     world.write(slot, 100, 2, false);
-    meanwhile(&mut world);
-    world.rejoined(slot, 1)
+    (world, slot)
 }
 
 #[test]
 fn partitioned_replica_gets_its_missed_chunks_without_hashing() {
-    let progress = absence(World::forbid_hashes);
+    let (mut world, slot) = absence();
+    let progress = world.rejoined(slot, 1);
+    assert_eq!(world.bytes_hashed(), 0);
     assert_eq!((progress.total, progress.copied), (REGION, 2 * DIRTY_CHUNK));
 }
 
 /// Its pool may be an older image, or have damage that its checksums no longer reveal.
 #[test]
 fn replica_whose_daemon_restarted_is_compared() {
-    let progress = absence(|world| {
-        world.kill(1, false);
-        world.replicas[1].blocks.remove(&(REGION / BLOCK));
-        world.revive(1);
-    });
-    assert_eq!(progress.copied, 3 * HASH_BLOCK);
+    let (mut world, slot) = absence();
+    world.kill(1, false);
+    world.replicas[1].rot(REGION / BLOCK);
+    world.revive(1);
+    assert_eq!(world.rejoined(slot, 1).copied, 3 * HASH_BLOCK);
 }
 
 /// The engine's node is partitioned with a write that only its local replica has. The next engine
@@ -79,7 +76,7 @@ fn replica_whose_daemon_restarted_is_compared() {
 #[test]
 fn replica_returning_after_a_failover_is_not_compared() {
     let (mut world, first) = World::with_clean_bitmaps(2);
-    world.replicas[1].silent_until = world.now.after(ms(500));
+    world.replicas[1].link.silent_until = world.now.after(ms(500));
     world.write(first, 9, 1, false);
     world.run(ms(20));
     world.cut(1, ms(5));
@@ -87,20 +84,20 @@ fn replica_returning_after_a_failover_is_not_compared() {
     assert_ne!(world.replicas[0].value(9), world.replicas[1].value(9));
     world.run(ms(3000));
     world.partition(0);
-    world.forbid_hashes();
     let second = world.attach(1, &[0]);
     world.run(ms(1000));
     assert_eq!(world.isr(), [1]);
     world.write(second, 100, 1, false);
     let progress = world.rejoined(second, 0);
+    assert_eq!(world.bytes_hashed(), 0);
     assert_eq!((progress.total, progress.copied), (REGION, 2 * DIRTY_CHUNK));
 }
 
-/// Replica 1 answers everything but this write, and refuses it after the engine has crashed.
+/// Replica 1 answers everything but this write, which is still on its way when the engine crashes.
 #[test]
 fn write_pending_on_one_replica_stays_in_the_others_dirty_bitmap() {
     let (mut world, first) = World::with_clean_bitmaps(2);
-    world.replicas[1].extra = |request| {
+    world.replicas[1].link.slow_request = |request| {
         ms(if matches!(request, Request::Write { offset, .. } if *offset > 0) { 3000 } else { 0 })
     };
     world.write(first, 9, 1, false);
@@ -109,11 +106,9 @@ fn write_pending_on_one_replica_stays_in_the_others_dirty_bitmap() {
         world.run(ms(100));
     }
     world.crash(first);
-    world.replicas[1].full = true;
     world.run(ms(2000));
     assert_ne!(world.replicas[0].value(9), world.replicas[1].value(9));
-    world.replicas[1].full = false;
-    world.replicas[1].extra = |_| ms(0);
+    world.replicas[1].link.slow_request = |_| ms(0);
     let second = world.attach(0, &[]);
     world.rejoined(second, 1);
 }
@@ -125,7 +120,7 @@ fn write_ahead_of_a_resync_is_deferred_to_it() {
     world.partition(1);
     world.write_regions(slot);
     world.run(ms(3000));
-    world.replicas[0].extra =
+    world.replicas[0].link.slow_disk =
         |request| ms(if matches!(request, Request::Read { offset: 0, .. }) { 1000 } else { 0 });
     let one_step = crate::ResyncWindow { bytes: 0, small_steps: true };
     world.step(slot, crate::Input::ResyncWindow(one_step));

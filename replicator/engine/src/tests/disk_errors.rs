@@ -1,4 +1,4 @@
-//! All pools are closed and reopened under a running engine, which sees that as a reboot (R10, R13).
+//! Pools are closed and reopened under a running engine, which sees that as a reboot (R10, R13).
 
 use super::attach::ms;
 use super::world::{RaftMode, World};
@@ -90,7 +90,7 @@ fn another_rebooted_member_takes_over_if_the_first_to_return_fails_again() {
 #[test]
 fn the_only_member_may_reboot_while_a_target_waits_to_join() {
     let mut world = World::new(1, 2, &[0]);
-    world.replicas[0].extra =
+    world.replicas[0].link.slow_disk =
         |request| ms(if matches!(request, Request::MarkIsr(_)) { 500 } else { 0 });
     let slot = world.attach(2, &[]);
     while world.slots[slot].engine.core().member(1).state != MemberState::Joining(Join::Ready) {
@@ -125,4 +125,22 @@ fn raft_learns_each_boot_id_of_the_member_that_stays() {
         expected.push(world.slots[slot].engine.core().member(0).as_in_sync());
         assert_eq!(world.raft.recorded_boots, expected);
     }
+}
+
+#[test]
+fn member_whose_disk_fails_a_write_leaves_until_its_pool_is_reopened() {
+    let (mut world, slot) = World::active(2);
+    world.replicas[1].drive.write_errors = true;
+    let write = world.write(slot, 8, 1, false);
+    world.run(ms(50));
+    assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]));
+    world.run(ms(5000));
+    assert_eq!((world.isr(), &world.slots[slot].replica_failed), (vec![0], &vec![]));
+
+    world.replicas[1].drive.write_errors = false;
+    world.kill(1, true);
+    world.revive(1);
+    world.run(ms(5000));
+    assert_eq!(world.isr(), [0, 1]);
+    world.assert_identical();
 }

@@ -15,15 +15,23 @@ fn era_is_not_closed_without_an_isr_member() {
         world.raft.mode = RaftMode::Lost;
         if stuck {
             // The member dies after the era has drained, with its flush still pending.
-            world.replicas[1].stuck_until = world.now.after(ms(2500));
+            world.replicas[1].drive.stuck_until = world.now.after(ms(2500));
             world.run(ms(1200));
         }
         world.kill(1, true);
         world.run(ms(4000));
-        assert!(world.replicas[0].eras.is_empty(), "stuck: {stuck}: {:?}", world.replicas[0].eras);
+        assert!(
+            world.replicas[0].link.closed_eras().is_empty(),
+            "stuck: {stuck}: {:?}",
+            world.replicas[0].link.closed_eras()
+        );
         world.raft.mode = RaftMode::Normal;
         world.run(ms(1500));
-        assert_eq!((world.isr(), world.replicas[0].eras.len()), (vec![0], 1), "stuck: {stuck}");
+        assert_eq!(
+            (world.isr(), world.replicas[0].link.closed_eras().len()),
+            (vec![0], 1),
+            "stuck: {stuck}"
+        );
     }
 }
 
@@ -33,10 +41,10 @@ fn era_is_not_closed_while_a_grow_is_undecided() {
     world.write(slot, 2, 1, false);
     world.run(ms(32_000));
     assert_eq!(world.isr(), [0, 1], "it is in the ISR, and the engine does not know");
-    assert!(world.replicas.iter().all(|replica| replica.eras.is_empty()));
+    assert!(world.replicas.iter().all(|replica| replica.link.closed_eras().is_empty()));
     world.raft.mode = RaftMode::Normal;
     world.run(ms(1000));
-    assert!(world.replicas.iter().all(|replica| replica.eras == [Era(1)]));
+    assert!(world.replicas.iter().all(|replica| replica.link.closed_eras() == [Era(1)]));
 }
 
 /// A member that returns before the ISR has shrunk is flushed with the others.
@@ -50,5 +58,5 @@ fn era_is_closed_with_a_member_that_was_briefly_disconnected() {
     world.run(ms(2500));
     world.revive(1);
     world.run(ms(1500));
-    assert!(world.replicas.iter().all(|replica| replica.eras.len() == 1), "R18");
+    assert!(world.replicas.iter().all(|replica| replica.link.closed_eras().len() == 1), "R18");
 }

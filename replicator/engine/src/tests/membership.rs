@@ -1,12 +1,12 @@
 //! Members that leave the ISR and rejoin it (R5, R9, R10, R16, R18, R19, R21).
 
 use super::attach::ms;
-use super::replica::Replica;
+use super::host::{Host, write_request};
 use super::world::{RaftMode, SIZE, World, replica_id};
 use crate::Input;
 use crate::core::{InFlightRequest, MemberState, Phase, Purpose, StopStep};
 use types::{BlockOp, Era, IoError};
-use wire::Reply;
+use wire::{Reply, Request};
 
 #[test]
 fn returning_member_catches_up_and_rejoins() {
@@ -25,6 +25,8 @@ fn returning_member_catches_up_and_rejoins() {
     world.assert_identical();
     let replica = &world.replicas[1];
     assert!([1, 256, 559].iter().all(|b| replica.durable_value(*b) == replica.value(*b)), "R5");
+    // The store also syncs for reasons of its own, on which the engine must not rely.
+    assert_eq!(replica.link.flushes(), 1, "R5");
 }
 
 #[test]
@@ -33,7 +35,10 @@ fn only_what_may_differ_is_compared() {
     world.write(slot, 0, 1, false);
     world.write(slot, 300, 1, false);
     world.run(ms(32_000));
-    assert!(world.replicas.iter().all(|r| r.eras == [Era(1)]), "an era was closed (R18)");
+    assert!(
+        world.replicas.iter().all(|r| r.link.closed_eras() == [Era(1)]),
+        "an era was closed (R18)"
+    );
     world.kill(1, false);
     world.write(slot, 512, 1, false);
     world.run(ms(1000));
@@ -93,7 +98,7 @@ fn idle_volume_closes_no_eras() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(200_000));
-    assert!(world.replicas.iter().all(|replica| replica.eras == [Era(1)]));
+    assert!(world.replicas.iter().all(|replica| replica.link.closed_eras() == [Era(1)]));
 }
 
 #[test]
@@ -112,11 +117,11 @@ fn attach_chooses_the_source_with_the_newest_closed_era() {
 fn older_and_newer(isr: &[usize]) -> u64 {
     let mut world = World::new(3, 2, isr);
     for (replica, value, closed) in [(0, 235, 5), (1, 257, 6)] {
-        let stamp = |era| types::EraStamp { epoch: types::Epoch(0), era: Era(era) };
-        let replica = &mut world.replicas[replica];
-        replica.blocks.insert(16, (value, 1));
-        replica.intents.insert(0, stamp(6));
-        replica.last_closed = stamp(closed);
+        world.replicas[replica].prepare([
+            write_request(16, value, Era(6)),
+            Request::CloseEra { era: Era(closed) },
+            Request::Close { clean: true },
+        ]);
     }
     world.attach(0, &[]);
     world.run(ms(2000));
@@ -134,8 +139,8 @@ fn eras_are_closed_under_load() {
         world.write(slot, round % 500, 1, false);
         world.run(ms(100));
     }
-    assert_eq!(world.replicas[0].eras, [Era(1), Era(2)]);
-    assert_eq!(world.replicas[1].eras, [Era(1), Era(2)]);
+    assert_eq!(world.replicas[0].link.closed_eras(), [Era(1), Era(2)]);
+    assert_eq!(world.replicas[1].link.closed_eras(), [Era(1), Era(2)]);
 }
 
 #[test]
@@ -171,7 +176,7 @@ fn a_rebooted_member_leaves_and_resyncs() {
 fn reboot_revokes_a_members_answer_to_an_incomplete_write() {
     let (mut world, slot) = World::active(3);
     world.raft.mode = RaftMode::Lost;
-    world.replicas[2].stuck_until = world.now.after(ms(1400));
+    world.replicas[2].drive.stuck_until = world.now.after(ms(1400));
     let write = world.write(slot, 5, 1, false);
     world.run(ms(20));
     world.kill(1, true);
@@ -249,7 +254,7 @@ impl World {
     pub(super) fn joining(mode: RaftMode, time: u64) -> (Self, usize) {
         let mut world = Self::new(9, 2, &[0]);
         let slot = world.attach(0, &[]);
-        world.run(ms(8));
+        world.run_until(|world| world.slots[slot].engine.is_active());
         world.raft.mode = mode;
         world.run(ms(time));
         (world, slot)
@@ -299,11 +304,14 @@ fn rebooted_target_is_not_proposed_again() {
 fn a_target_has_a_write_before_the_next_one_on_its_range() {
     let mut world = World::new(9, 2, &[0]);
     (0..560).for_each(|block| world.replicas[0].preset(block, 1_000_000 + block));
+    // Once the regions are listed, a write ahead of the resync would be deferred to it (R21).
+    world.replicas[1].link.slow_reply =
+        |request| ms(if matches!(request, Request::Intents { .. }) { 900 } else { 0 });
     let slot = world.attach(0, &[]);
     while !world.slots[slot].engine.core().member(1).receives() {
         world.run(ms(1) / 100);
     }
-    world.replicas[1].stuck_until = world.now.after(ms(900));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(900));
     world.run(ms(600));
     let first = world.write(slot, 559, 1, false);
     let second = world.write(slot, 559, 1, false);
@@ -406,8 +414,8 @@ fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
     // The member returns before the write has ended, or after it.
     for away in [300, 1700] {
         let (mut world, slot) = World::active(2);
-        world.replicas[0].extra =
-            |request| ms(if matches!(request, wire::Request::Write { .. }) { 1500 } else { 0 });
+        world.replicas[0].link.slow_disk =
+            |request| ms(if matches!(request, Request::Write { .. }) { 1500 } else { 0 });
         for block in [0, 256, 512] {
             world.write(slot, block, 1, true);
         }
@@ -425,22 +433,18 @@ fn comparison_ends_if_a_member_leaves_while_it_waits_for_a_write() {
 /// A volume's size is a multiple of the block size, but not necessarily of the hash block size.
 #[test]
 fn unaligned_end_of_a_volume_is_resynced_and_compared() {
-    let mut world = World::new(9, 2, &[0]);
-    world.size = SIZE - 3 * types::BLOCK;
+    let mut world = World::with_size(9, 2, &[0], SIZE - 3 * types::BLOCK);
     let end = world.size / types::BLOCK;
-    for replica in &mut world.replicas {
-        replica.size = end * types::BLOCK;
-    }
     world.replicas[0].preset(end - 1, 1_000_000);
     let slot = world.attach(0, &[]);
     world.run(ms(3000));
     assert_eq!((world.isr(), world.replicas[1].value(end - 1)), (vec![0, 1], 1_000_000));
-    world.replicas[1].blocks.insert(end - 1, (99, 99));
+    world.replicas[1].diverge(end - 1, 99);
     world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
     let result = world.slots[slot].compared[0].clone().unwrap();
     assert_eq!((result.different, result.bytes), (1, world.size));
-    assert!((end..SIZE / types::BLOCK).all(|block| world.replicas[1].value(block) == 0));
+    assert_eq!(world.slots[slot].resynced, [1], "the store refuses a request beyond the end");
 }
 
 #[test]
@@ -450,8 +454,8 @@ fn a_comparison_finds_every_difference() {
     world.run(ms(20));
     world.step(slot, Input::Compare { ticket: 1, bytes: 0..u64::MAX });
     world.run(ms(100));
-    world.replicas[2].blocks.insert(17, (99, 99));
-    world.replicas[1].blocks.insert(559, (98, 98));
+    world.replicas[2].diverge(17, 99);
+    world.replicas[1].diverge(559, 98);
     world.step(slot, Input::Compare { ticket: 2, bytes: 0..u64::MAX });
     world.run(ms(100));
     let counts: Vec<_> = world.slots[slot]
@@ -469,7 +473,7 @@ fn a_comparison_finds_every_difference() {
 impl World {
     /// Adds an empty replica.
     fn add_replica(&mut self) -> usize {
-        self.replicas.push(Replica::new(SIZE));
+        self.replicas.push(Host::new(replica_id(self.replicas.len()), SIZE, self.rng.fork()));
         self.power_lost.push(None);
         self.repaired.push(0);
         self.replicas.len() - 1
@@ -511,7 +515,7 @@ fn index_of_a_removed_replica_is_reused() {
     assert!((0..560).all(|b| world.replicas[new].value(b) == world.replicas[0].value(b)));
     world.revive(1);
     world.run(ms(5000));
-    assert!(world.replicas[1].sessions.is_empty(), "a removed replica is not contacted");
+    assert!(!world.is_linked(1), "a removed replica is not contacted");
 }
 
 /// This also holds while its index has not been reused.
@@ -525,7 +529,7 @@ fn removed_replica_outside_the_isr_gets_no_link() {
     world.step(slot, Input::Members(specs));
     world.revive(1);
     world.run(ms(3000));
-    assert!(world.replicas[1].sessions.is_empty());
+    assert!(!world.is_linked(1));
     assert_eq!(world.isr(), [0]);
 }
 
@@ -579,7 +583,7 @@ fn late_reply_for_a_removed_replica_is_not_used_for_its_successor() {
     until_listing(&mut world, new);
     assert!(world.now < answers);
     // The list from its own source arrives after the reply meant for its predecessor.
-    world.replicas[0].silent_until = answers.after(ms(50));
+    world.replicas[0].link.silent_until = answers.after(ms(50));
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, new]);
     assert!((0..560).all(|b| world.replicas[new].value(b) == world.replicas[0].value(b)));
@@ -673,7 +677,7 @@ fn the_next_engine_does_not_wait_for_the_lease_of_one_that_stopped() {
         world.run(core::time::Duration::from_micros(50));
     }
     // Long enough for a ping to become due.
-    world.replicas[1].stuck_until = world.now.after(ms(900));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(900));
     world.run(ms(1000));
     assert_eq!(world.slots[slot].stopped, Some(true));
     let next = world.attach(1, &[]);

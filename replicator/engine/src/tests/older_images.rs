@@ -2,7 +2,7 @@
 
 mod read_back;
 
-use super::replica::Replica;
+use super::host::Image;
 use super::world::{IO_TIMEOUT, World};
 use core::time::Duration;
 use types::{BLOCK, BlockOp, NodeId};
@@ -15,13 +15,13 @@ type Change = fn(&mut World, usize);
 
 /// Returns a world in which `replicas` serve an engine on another node, the engine's slot, and an
 /// image of replica 0 from before a flushed `change`.
-fn after(replicas: &[usize], change: Change) -> (World, usize, Replica) {
+fn after(replicas: &[usize], change: Change) -> (World, usize, Image) {
     let mut world = World::new(1, replicas.len(), replicas);
     let slot = world.attach(5, &[]);
     world.run(RECONNECT);
     world.write(slot, 3, 2, true);
     world.run(WRITE);
-    let image = world.replicas[0].clone();
+    let image = world.replicas[0].image();
     change(&mut world, slot);
     world.run(WRITE);
     let flush = world.io(slot, BlockOp::Flush);
@@ -57,8 +57,8 @@ fn io_waits_for_the_right_data_of_the_only_replica() {
     for (row, change) in changes.into_iter().enumerate() {
         for rebooted in [false, true] {
             let (mut world, slot, mut image) = after(&[0], change);
-            let original = world.replicas[0].clone();
-            image.boot += u128::from(rebooted);
+            let original = world.replicas[0].image();
+            image.boot += u8::from(rebooted);
             world.restore(0, image);
             world.run(WRITE);
             let read = world.read(slot, 3);
@@ -103,7 +103,7 @@ fn volume_continues_on_its_other_replica() {
 #[test]
 fn unreadable_block_does_not_make_a_replica_an_older_image() {
     let (mut world, slot, _) = after(&[0], overwrite);
-    world.replicas[0].unreadable.insert(3);
+    world.replicas[0].make_unreadable(3);
     world.kill(0, false);
     world.revive(0);
     let read = world.read(slot, 9);

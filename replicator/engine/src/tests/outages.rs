@@ -4,7 +4,8 @@
 use super::attach::ms;
 use super::world::{RaftMode, World};
 use crate::Input;
-use types::{IoError, NodeId, Timeouts};
+use types::{BLOCK, IoError, NodeId, Timeouts};
+use wire::Request;
 
 /// Two replicas and the default I/O timeout. The engine is on `node`; node 2 has no replica.
 fn attached_on(node: usize) -> (World, usize) {
@@ -28,9 +29,9 @@ fn switch_outage_drops_no_replica_even_if_its_port_is_late() {
         for (outage, late) in [(2000, 100), (5000, 1500), (15_000, 8000), (60_000, 8000)] {
             let (mut world, slot) = attached_on(node);
             world.raft.mode = RaftMode::Lost;
-            world.replicas[1].silent_until = world.now.after(ms(outage + late));
+            world.replicas[1].link.silent_until = world.now.after(ms(outage + late));
             if node != 0 {
-                world.replicas[0].silent_until = world.now.after(ms(outage));
+                world.replicas[0].link.silent_until = world.now.after(ms(outage));
             }
             let write = world.write(slot, 5, 1, true);
             world.run(ms(outage));
@@ -46,7 +47,7 @@ fn switch_outage_drops_no_replica_even_if_its_port_is_late() {
 fn replica_that_stays_away_after_an_outage_is_dropped() {
     let (mut world, slot) = attached_on(0);
     world.raft.mode = RaftMode::Lost;
-    world.replicas[1].silent_until = world.now.after(ms(600_000));
+    world.replicas[1].link.silent_until = world.now.after(ms(600_000));
     let write = world.write(slot, 5, 1, true);
     world.run(ms(60_000));
     assert_eq!(world.slots[slot].engine.status().pause.unwrap().unreachable, [NodeId(1)]);
@@ -61,7 +62,7 @@ fn replica_that_goes_silent_again_gets_no_second_grace_period() {
     let (mut world, slot) = attached_on(0);
     for expected in [vec![0, 1], vec![0]] {
         while world.slots[slot].engine.core().member(1).is_up() {
-            world.replicas[1].silent_until = world.now.after(ms(150));
+            world.replicas[1].link.silent_until = world.now.after(ms(150));
             world.run(ms(1));
         }
         world.run(ms(400));
@@ -73,10 +74,10 @@ fn replica_that_goes_silent_again_gets_no_second_grace_period() {
 #[test]
 fn stall_of_all_disks_drops_no_replica() {
     let (mut world, slot) = attached_on(0);
-    world.replicas[1].stuck_until = world.now.after(ms(18_000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(18_000));
     let write = world.write(slot, 5, 1, false);
     world.run(ms(10));
-    world.replicas[0].stuck_until = world.now.after(ms(15_000));
+    world.replicas[0].drive.stuck_until = world.now.after(ms(15_000));
     run_without_dropping(&mut world, 14_000);
     assert_eq!(world.slots[slot].engine.status().pause.unwrap().stalled, [NodeId(0), NodeId(1)]);
     run_without_dropping(&mut world, 5000);
@@ -86,8 +87,12 @@ fn stall_of_all_disks_drops_no_replica() {
 #[test]
 fn stalled_disk_is_bypassed_by_reads_and_dropped_by_writes() {
     let (mut world, slot) = attached_on(0);
-    world.replicas[0].stuck_until = world.now.after(ms(60_000));
+    world.write(slot, 5, 1, true);
+    world.run(ms(20));
+    world.replicas[0].drive.stuck_until = world.now.after(ms(60_000));
     let read = world.read(slot, 5);
+    world.run(ms(20));
+    assert_eq!(world.result(read), None, "it has gone to the local disk");
     run_without_dropping(&mut world, 2500);
     assert_eq!(world.result(read), Some(Ok(())));
     let write = world.write(slot, 5, 1, true);
@@ -98,27 +103,41 @@ fn stalled_disk_is_bypassed_by_reads_and_dropped_by_writes() {
 #[test]
 fn stalled_disk_is_dropped_although_raft_needs_an_election_first() {
     let (mut world, slot) = attached_on(0);
-    world.replicas[0].stuck_until = world.now.after(ms(60_000));
+    world.replicas[0].drive.stuck_until = world.now.after(ms(60_000));
     world.raft.mode = RaftMode::Lost;
     let write = world.write(slot, 5, 1, true);
     world.run(Timeouts::DEFAULT.disk + ms(2500));
-    // A real replica would answer the seal of a new link without its disk.
+    // The store would answer the seal of a new link without its disk.
     assert_eq!(world.slots[slot].engine.core().member(0).link_id(), None);
     world.raft.mode = RaftMode::Normal;
     world.run(ms(1500));
     assert_eq!((world.isr(), world.result(write)), (vec![1], Some(Ok(()))));
 }
 
+/// The store reports a disk operation that is 30 s old as a stall. A longer queue is therefore in front of
+/// the store, where flow control keeps it.
 #[test]
 fn replica_with_a_long_queue_is_not_dropped() {
-    let (mut world, slot) = attached_on(0);
-    world.replicas[1].service = ms(700);
-    let writes: Vec<_> = (0..100).map(|block| world.write(slot, block, 1, false)).collect();
-    run_without_dropping(&mut world, 50_000);
-    world.step(slot, Input::Stop);
-    run_without_dropping(&mut world, 30_000);
-    assert_eq!(world.slots[slot].stopped, Some(true));
-    assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))));
+    for is_at_disk in [true, false] {
+        let (mut world, slot) = attached_on(0);
+        let stop_after = if is_at_disk {
+            world.replicas[1].drive.service = ms(250);
+            18_000
+        } else {
+            world.replicas[1].link.slow_request = |request| match request {
+                Request::Write { offset, .. } => ms(700 * offset / BLOCK),
+                _ => ms(0),
+            };
+            50_000
+        };
+        let writes: Vec<_> = (0..100).map(|block| world.write(slot, block, 1, false)).collect();
+        run_without_dropping(&mut world, stop_after);
+        assert_eq!(world.result(writes[99]), None);
+        world.step(slot, Input::Stop);
+        run_without_dropping(&mut world, 30_000);
+        assert_eq!(world.slots[slot].stopped, Some(true));
+        assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))));
+    }
 }
 
 #[test]
@@ -128,7 +147,7 @@ fn paused_io_fails_at_its_timeout_or_when_fenced() {
     {
         let (mut world, slot) = attached_on(0);
         world.raft.mode = RaftMode::Lost;
-        world.replicas[1].silent_until = world.now.after(ms(600_000));
+        world.replicas[1].link.silent_until = world.now.after(ms(600_000));
         world.run(types::LEASE);
         let requests = [world.write(slot, 5, 1, false), world.read(slot, 6)];
         world.run(ms(290_000));

@@ -25,7 +25,7 @@ fn corrupt_block_is_read_from_the_other_replica_and_repaired() {
     assert_eq!(world.repaired, [4, 0]);
     let status = world.slots[slot].engine.status();
     assert_eq!((status.repaired, status.unrepairable), (4, 0));
-    assert!(world.replicas[0].rotten.is_empty());
+    assert!(world.replicas[0].is_intact());
     world.assert_identical();
     assert_eq!(world.isr(), [0, 1], "no replica leaves the ISR");
 }
@@ -33,7 +33,7 @@ fn corrupt_block_is_read_from_the_other_replica_and_repaired() {
 #[test]
 fn unreadable_block_is_rewritten() {
     let (mut world, slot) = written();
-    world.replicas[0].unreadable.insert(20);
+    world.replicas[0].make_unreadable(20);
     let read = world.read(slot, 20);
     world.run(ms(100));
     assert!(matches!(world.result(read), Some(Ok(()))));
@@ -93,7 +93,7 @@ fn writes_wait_for_a_repair_and_are_not_undone_by_it() {
     }
     world.run(ms(1000));
     world.assert_identical();
-    assert!(world.replicas[1].rotten.is_empty());
+    assert!(world.replicas[1].is_intact());
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn resync_overwrites_a_corrupt_target_and_repairs_a_corrupt_source() {
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, 2]);
     assert_eq!(world.repaired, [1, 0, 0]);
-    assert!(world.replicas.iter().all(|replica| replica.rotten.is_empty()));
+    assert!(world.replicas.iter().all(|replica| replica.is_intact()));
     world.assert_identical();
 }
 
@@ -131,7 +131,6 @@ fn replica_that_restarts_during_its_repair_ends_up_intact() {
             world.write(slot, block, 1, false);
         }
         world.run(ms(32_000));
-        world.replicas[1].forgets_checksums = true;
         (0..40).for_each(|block| world.replicas[1].rot(block));
         // Keep another shrink pending, so that this member is not dropped merely for its link,
         // which is back before Raft decides.
@@ -150,7 +149,7 @@ fn replica_that_restarts_during_its_repair_ends_up_intact() {
         world.run(ms(2000));
         assert_eq!(world.isr(), [0, 1, 2], "cut {cut}");
         assert!(world.slots[slot].compared.last().unwrap().is_some(), "cut {cut}");
-        assert!(world.replicas[1].rotten.is_empty(), "cut {cut}");
+        assert!(world.replicas[1].is_intact(), "cut {cut}");
         world.assert_identical();
     }
 }
@@ -201,38 +200,38 @@ fn data_corrupted_in_transit_is_requested_again() {
     world.run(ms(100));
     world.write(slot, 7, 1, false);
     world.run(ms(20));
-    world.replicas[0].garbled = 1;
+    world.replicas[0].link.garbled = 1;
     let read = world.read(slot, 7);
     world.run(ms(3000));
     assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]));
-    assert_eq!(world.replicas[0].garbled, 0);
+    assert_eq!(world.replicas[0].link.garbled, 0);
     // The read of a repair.
     let (mut world, slot) = written();
     world.replicas[0].rot(7);
-    world.replicas[1].garbled = 1;
+    world.replicas[1].link.garbled = 1;
     world.read(slot, 7);
     world.run(ms(5000));
     let read = world.read(slot, 7);
     world.run(ms(5000));
     assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]));
-    assert!(world.replicas[0].rotten.is_empty() && world.replicas[1].garbled == 0);
+    assert!(world.replicas[0].is_intact() && world.replicas[1].link.garbled == 0);
     world.assert_identical();
     // The read of a resync.
     let mut world = World::new(7, 2, &[0]);
     world.replicas[0].preset(9, 1_000_000);
-    world.replicas[0].garbled = 1;
+    world.replicas[0].link.garbled = 1;
     world.attach(5, &[]);
     world.run(ms(10_000));
     assert_eq!((world.isr(), world.replicas[1].value(9)), (vec![0, 1], 1_000_000));
-    assert_eq!(world.replicas[0].garbled, 0);
+    assert_eq!(world.replicas[0].link.garbled, 0);
     // The read of a rollback, after a write ran out of space.
     let (mut world, slot) = written();
-    world.replicas[1].full = true;
-    world.replicas[1].garbled = 1;
-    let write = world.write(slot, 38, 4, false);
+    world.replicas[1].fill_pool();
+    world.replicas[1].link.garbled = 1;
+    let write = world.write(slot, 46, 4, false);
     world.run(ms(50));
-    assert_eq!((world.result(write), world.replicas[1].garbled), (None, 0));
-    world.replicas[1].full = false;
+    assert_eq!((world.result(write), world.replicas[1].link.garbled), (None, 0));
+    world.replicas[1].free_pool();
     world.run(ms(12_000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
@@ -286,10 +285,9 @@ fn scrub_finds_unread_corruption_at_a_steady_pace() {
     assert_eq!(status(&world).checked, 3 * SIZE);
     assert_eq!(world.repaired, [1, 2]);
     // A difference with valid checksums on both sides is reported, but not repaired.
-    let was = world.replicas[1].blocks.insert(300, (7, 0)).unwrap();
+    world.replicas[1].diverge(300, 7);
     world.run(ms(60_000));
     assert_eq!((world.differing, world.replicas[1].value(300)), (1, 7));
-    world.replicas[1].blocks.insert(300, was);
 }
 
 #[test]

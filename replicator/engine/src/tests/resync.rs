@@ -1,10 +1,12 @@
 //! Resync of returning replicas (R19), including while snapshots are taken and deleted (R26).
 
 use super::attach::ms;
+use super::host::{one_region_per_page, unchanged};
 use super::world::{World, replica_id};
 use crate::core::Member;
 use crate::{Input, MemberRole, ResyncWindow, SnapshotTaken};
-use types::{BLOCK, BlockOp, Era, REGION};
+use types::{BLOCK, BlockOp, Era, HASH_BLOCK, REGION};
+use wire::{Reply, Request};
 
 /// A new replica can match the source without any write, for example where the source was
 /// discarded. A replica that left earlier must still be compared with it in those regions (R19),
@@ -23,7 +25,7 @@ fn add_replica_then_resync_another(snapshots: usize) {
     world.run(ms(100));
     world.write(slot, 5, 1, false);
     world.run(ms(32_000));
-    assert_eq!(world.replicas[1].eras, [Era(1)]);
+    assert_eq!(world.replicas[1].link.closed_eras(), [Era(1)]);
     world.kill(1, false);
     world.io(slot, BlockOp::Discard { offset: 0, len: REGION });
     world.run(ms(2000));
@@ -39,7 +41,8 @@ fn add_replica_then_resync_another(snapshots: usize) {
     world.attach(2, &[]);
     world.run(ms(500));
     world.revive(1);
-    world.run(ms(3000));
+    // After its restart, the store first waits out the lease of the earlier engine (R3).
+    world.run(types::LEASE + ms(3000));
     assert_eq!((world.isr(), world.replicas[1].value(5)), (vec![0, 1, 2], 0));
 }
 
@@ -52,7 +55,7 @@ fn resync_keeps_the_target_thin() {
     }
     world.run(ms(1000));
     world.kill(1, false);
-    let data_writes = world.replicas[1].data_writes;
+    let written = world.replicas[1].link.bytes_written();
     world.io(slot, BlockOp::Discard { offset: 0, len: REGION });
     world.io(slot, BlockOp::Discard { offset: REGION + (64 << 10), len: 128 << 10 });
     world.write(slot, REGION / BLOCK + 200, 1, false);
@@ -61,7 +64,7 @@ fn resync_keeps_the_target_thin() {
     world.run(ms(2000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
-    assert_eq!(world.replicas[1].data_writes - data_writes, 16, "one hash block");
+    assert_eq!(world.replicas[1].link.bytes_written() - written, HASH_BLOCK);
 }
 
 impl World {
@@ -76,10 +79,10 @@ impl World {
 /// Replica 1 has just returned after all regions were written. The disks are slow, so that
 /// comparing the regions takes longer than the interval between frequent snapshots.
 pub(super) fn far_behind() -> (World, usize) {
-    let regions = 60;
-    let mut world = World::new(1, 2, &[0, 1]);
-    world.size = regions * REGION;
-    world.replicas.iter_mut().for_each(|replica| replica.size = regions * REGION);
+    let mut world = World::with_size(1, 2, &[0, 1], 60 * REGION);
+    for replica in &mut world.replicas {
+        replica.link.replace = one_region_per_page;
+    }
     let slot = world.attach(0, &[]);
     world.run(ms(50));
     world.kill(1, false);
@@ -150,7 +153,9 @@ fn resync_finishes_although_the_transferred_snapshots_are_deleted() {
         let next = world.snapshot(slot);
         world.run(ms(100));
         world.committed.retain(|(id, _)| *id != oldest);
-        world.replicas.iter_mut().for_each(|r| r.snapshots.retain(|(id, _)| *id != oldest));
+        for replica in &mut world.replicas {
+            replica.drop_snapshot(oldest);
+        }
         oldest = next;
     }
     assert_eq!(world.isr(), [0, 1]);
@@ -202,9 +207,9 @@ fn resync_finishes_despite_frequent_snapshots() {
 
 /// The rate in MiB/s of a 60 MiB resync with a window of `bytes`.
 fn rate_beside_writes(bytes: u64) -> f64 {
-    let mut world = World::new(1, 2, &[0, 1]);
-    (world.size, world.net, world.disk) = (60 * REGION, (10_000, 11_000), (20_000, 21_000));
-    world.replicas.iter_mut().for_each(|replica| replica.size = 60 * REGION);
+    let mut world = World::with_size(1, 2, &[0, 1], 60 * REGION);
+    world.net = (10_000, 11_000);
+    world.disk = (20_000, 21_000);
     let slot = world.attach(0, &[]);
     let work = |world: &mut World, until: &dyn Fn(&World) -> bool| {
         while !until(world) {
@@ -259,18 +264,27 @@ fn resync_has_background_priority_and_the_users_io_does_not() {
     assert!(world.slots[slot].background_requests > 0);
 }
 
+fn page_that_names_itself(request: &Request, reply: Reply) -> Reply {
+    match request {
+        Request::Intents { first, .. } => {
+            Reply::Regions { regions: Vec::new(), next: Some(*first) }
+        }
+        _ => reply,
+    }
+}
+
 /// Following such a list would cost a request every round trip, and report no error.
 #[test]
 fn resync_fails_and_is_retried_if_a_list_of_regions_does_not_end() {
     let (mut world, _) = degraded();
-    world.replicas[2].repeats_pages = true;
+    world.replicas[2].link.replace = page_that_names_itself;
     world.revive(2);
     world.run(ms(3000));
     assert_eq!(world.isr(), [0, 1]);
-    let pages = world.replicas[2].pages_repeated;
+    let pages = world.replicas[2].link.count(|request| matches!(request, Request::Intents { .. }));
     assert!((1..100).contains(&pages), "{pages} pages");
 
-    world.replicas[2].repeats_pages = false;
+    world.replicas[2].link.replace = unchanged;
     world.run(ms(10_000));
     assert_eq!(world.isr(), [0, 1, 2]);
     world.assert_identical();
@@ -280,7 +294,7 @@ fn resync_fails_and_is_retried_if_a_list_of_regions_does_not_end() {
 #[test]
 fn isr_marks_list_a_replica_again_once_it_has_rejoined() {
     let listed = |world: &World| {
-        let mark = world.replicas[1].mark;
+        let mark = world.replicas[1].info().isr;
         [0, 1, 2].map(|index| mark.lists(replica_id(index)))
     };
     let (mut world, _) = degraded();

@@ -2,7 +2,7 @@
 //! for each of its eight sectors, with the first sector in the lowest byte.
 
 use super::attach::ms;
-use super::replica::value_at;
+use super::values::value_at;
 use super::world::{SIZE, World};
 use types::{BLOCK, BlockOp, Buf, IoError, IoId, MAX_IO, SECTOR};
 use wire::Request;
@@ -96,7 +96,7 @@ fn zeroing_unallocated_sectors_takes_no_space() {
     let (mut world, slot) = World::active(2);
     let zeroing = world.io(slot, BlockOp::Discard { offset: SECTOR, len: 3 * BLOCK });
     world.run(ms(50));
-    assert_eq!((world.result(zeroing), world.replicas[0].data_writes), (Some(Ok(())), 0));
+    assert_eq!((world.result(zeroing), world.replicas[0].info().allocated), (Some(Ok(())), 0));
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn unreadable_block_fails_a_partial_write_but_not_a_full_one() {
     world.run(ms(100));
     assert_eq!(world.result(healed), Some(Ok(())), "the other replica has it");
     assert_eq!(world.values(&[0, 1], 3), [OLD + 6; 2]);
-    assert!(world.replicas[0].rotten.is_empty());
+    assert!(world.replicas[0].is_intact());
 
     world.replicas.iter_mut().for_each(|replica| replica.rot(4));
     let part = world.write_sectors(slot, 32, 7, 7);
@@ -147,7 +147,7 @@ fn unreadable_block_fails_a_partial_write_but_not_a_full_one() {
 #[test]
 fn timeout_of_the_block_read_fails_only_its_write() {
     let (mut world, slot) = written(1, &[0], 0);
-    world.replicas[0].extra = |request| match request {
+    world.replicas[0].link.slow_disk = |request| match request {
         Request::Read { offset, .. } if *offset == 3 * BLOCK => ms(60_000),
         _ => ms(0),
     };
@@ -193,7 +193,7 @@ fn a_member_may_leave_between_read_and_write() {
 #[test]
 fn write_resent_after_a_restart_keeps_neighbouring_sectors() {
     let (mut world, first) = written(2, &[0, 1], 0);
-    world.replicas[1].stuck_until = world.now.after(ms(1_000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(1_000));
     let unanswered = world.write_sectors(first, 8, 1, 2);
     world.run(ms(10));
     assert_eq!(world.result(unanswered), None);
@@ -229,7 +229,7 @@ fn partial_fua_write_is_durable_when_acknowledged() {
 #[test]
 fn partial_writes_wait_for_a_snapshot() {
     let (mut world, slot) = written(2, &[0, 1], 0);
-    world.snapshot(slot);
+    let snapshot = world.snapshot(slot);
     let mut writes = Vec::new();
     for round in 0..400 {
         writes.push(world.write_sectors(slot, 8 + round % 8, 1, (round / 8) as u8));
@@ -239,6 +239,5 @@ fn partial_writes_wait_for_a_snapshot() {
     assert!(world.slots[slot].snapshots[0].is_ok());
     assert!(writes.iter().all(|write| world.result(*write) == Some(Ok(()))));
     assert_eq!(world.values(&[0, 1], 1), [0x3131_3131_3131_3131; 2]);
-    let held = &world.replicas[0].snapshots[0].1;
-    assert_eq!(held, &world.replicas[1].snapshots[0].1);
+    assert_eq!(world.replicas[0].snapshot(snapshot), world.replicas[1].snapshot(snapshot));
 }

@@ -1,16 +1,24 @@
-//! The replicas' side of the test world: serving requests, and injecting faults.
+//! The replicas' side of the test world: it connects the links to the hosts, and injects faults.
 
-use super::replica::{Replica, SessionKey};
-use super::world::{Event, World};
-use crate::{Input, LinkId};
+use super::host::{Image, Latency};
+use super::world::{Event, SessionKey, World};
+use crate::LinkId;
 use core::time::Duration;
-use std::collections::BTreeMap;
-use wire::{Hello, Reply, Request, Role, WireError};
+use store::{Input, Output, SessionId};
+use wire::{Hello, Request};
+
+fn session_of((slot, link): SessionKey) -> SessionId {
+    SessionId((slot as u64) << 32 | link)
+}
+
+fn key_of(session: SessionId) -> SessionKey {
+    ((session.0 >> 32) as usize, session.0 & u64::from(u32::MAX))
+}
 
 impl World {
     // ---- faults ------------------------------------------------------------------------------
 
-    /// Breaks all links of the replica and drops the messages in flight. The engine notices within
+    /// Breaks all links of the replica and drops the messages in flight. Both sides notice within
     /// `notice`.
     pub(super) fn cut(&mut self, replica: usize, notice: Duration) {
         let keys: Vec<SessionKey> =
@@ -29,34 +37,17 @@ impl World {
     /// Kills the replica's process, or with `power` its whole host.
     pub(super) fn kill(&mut self, replica: usize, power: bool) {
         self.cut(replica, Duration::from_millis(5));
-        // Each disk operation in flight either completes or is dropped.
-        let disk: Vec<_> = self
-            .queue
-            .iter()
-            .filter(|(_, e)| matches!(e, Event::Disk { replica: r, .. } if *r == replica))
-            .map(|(at, _)| *at)
-            .collect();
-        for at in disk {
-            if let Some(Event::Disk { key, request, was, process, .. }) = self.queue.remove(&at)
-                && process == self.replicas[replica].process
-                && self.rng.chance(50)
-                && !matches!(request, Request::CloseEra { .. } | Request::Close { .. })
-            {
-                let epoch = self.slots[key.0].epoch;
-                self.replicas[replica].execute(epoch, &request, &was, self.now);
-            }
-        }
         if power {
-            self.replicas[replica].lose_power(&mut self.rng);
+            self.replicas[replica].lose_power();
             self.history.power_lost();
             self.power_lost[replica] = Some(self.history.clock);
-        } else {
+        } else if self.replicas[replica].alive {
             self.replicas[replica].kill();
         }
     }
 
     pub(super) fn revive(&mut self, replica: usize) {
-        self.replicas[replica].alive = true;
+        self.replicas[replica].revive(self.now);
     }
 
     /// Reboots the replica's host, while its links still look healthy for a while.
@@ -67,19 +58,20 @@ impl World {
     }
 
     /// Restarts the replica's process on another image of its pool.
-    pub(super) fn restore(&mut self, replica: usize, image: Replica) {
-        self.kill(replica, false);
-        let process = self.replicas[replica].process;
-        self.replicas[replica] = image;
-        self.replicas[replica].kill();
-        self.replicas[replica].process = process;
+    pub(super) fn restore(&mut self, replica: usize, image: Image) {
+        self.cut(replica, Duration::from_millis(5));
+        self.replicas[replica].restore(image);
         self.revive(replica);
     }
 
     /// Never shortens a silence, because new messages would overtake those that it holds back.
     pub(super) fn silence(&mut self, replica: usize, time: Duration) {
-        let replica = &mut self.replicas[replica];
-        replica.silent_until = replica.silent_until.max(self.now.after(time));
+        let link = &mut self.replicas[replica].link;
+        link.silent_until = link.silent_until.max(self.now.after(time));
+    }
+
+    pub(super) fn is_linked(&self, replica: usize) -> bool {
+        self.links.values().any(|linked| *linked == replica)
     }
 
     // ---- service -----------------------------------------------------------------------------
@@ -90,108 +82,69 @@ impl World {
             self.links.remove(&key);
             return self.post(self.now, Event::Broken { key });
         }
-        match self.replicas[index].hello(key, hello) {
-            Ok(()) => self.step(key.0, Input::Connected { link: LinkId(key.1) }),
-            Err(error) => {
-                let due = self.ordered(key, false);
-                self.post(due, Event::Reply { key, seq: 0, reply: Reply::Failed(error) });
-                self.post(due, Event::Broken { key });
-            }
-        }
+        self.feed(index, Input::Open { session: session_of(key), hello }, Duration::ZERO);
+        self.step(key.0, crate::Input::Connected { link: LinkId(key.1) });
     }
 
     pub(super) fn request(&mut self, key: SessionKey, seq: u64, request: Request) {
         let Some(index) = self.links.get(&key).copied() else { return };
-        let replica = &mut self.replicas[index];
-        if replica.in_flight.values().all(|count| *count == 0) {
-            replica.progress = self.now;
+        let session = session_of(key);
+        let link = &mut self.replicas[index].link;
+        link.request_arrived(session, seq, &request);
+        let extra = (link.slow_disk)(&request);
+        self.feed(index, Input::Request { session, seq, request }, extra);
+    }
+
+    /// The replica's host learns that a link has ended.
+    pub(super) fn closed(&mut self, key: SessionKey) {
+        self.links.remove(&key);
+        let session = session_of(key);
+        if let Some(index) = self.replicas.iter().position(|host| host.has_session(session)) {
+            self.feed(index, Input::Disconnected { session }, Duration::ZERO);
         }
-        let Some(session) = replica.sessions.get_mut(&key) else { return };
-        if session.closing {
-            let refusal = WireError::Invalid { reason: "the session is being closed".into() };
-            return self.answer(index, key, seq, Reply::Failed(refusal), false);
+    }
+
+    /// Completes the host's next disk operation, or fires its timer.
+    pub(super) fn wake(&mut self, index: usize) {
+        let latency = self.disk_latency(Duration::ZERO);
+        self.replicas[index].wake(self.now, latency);
+        self.forward_outputs(index);
+    }
+
+    /// The disk operations that `input` starts take `extra` longer than usual.
+    fn feed(&mut self, index: usize, input: Input, extra: Duration) {
+        let latency = self.disk_latency(extra);
+        self.replicas[index].step(self.now, input, latency);
+        self.forward_outputs(index);
+    }
+
+    fn disk_latency(&self, extra: Duration) -> Latency {
+        let (least, most) = self.disk;
+        Latency {
+            least: Duration::from_nanos(least) + extra,
+            most: Duration::from_nanos(most) + extra,
         }
-        session.closing = matches!(request, Request::Close { clean: true });
-        match request {
-            Request::Seal => match replica.seal(key, seq) {
-                Ok(closed) => {
-                    for key in closed {
-                        let due = self.ordered(key, false);
-                        self.post(due, Event::Broken { key });
+    }
+
+    /// Puts what the host's store has to say on the links that are still intact.
+    pub(super) fn forward_outputs(&mut self, index: usize) {
+        for output in self.replicas[index].take_outputs() {
+            match output {
+                Output::Reply { session, seq, reply } => {
+                    let key = key_of(session);
+                    let transit = self.replicas[index].link.send_reply(session, seq, reply);
+                    if self.links.contains_key(&key) {
+                        let due = self.ordered(key, false).after(transit.delay);
+                        self.post(due, Event::Reply { key, seq, reply: transit.reply });
                     }
-                    self.check_seals(index);
                 }
-                Err(error) => self.answer(index, key, seq, Reply::Failed(error), false),
-            },
-            Request::Ping { .. } => {
-                let stalled_ms = self.now.since(replica.progress).as_millis() as u64;
-                let available = if replica.full { 0 } else { 1 << 40 };
-                let suspect = replica.slow_errors.suspects.first().copied();
-                self.answer(index, key, seq, Reply::Pong { stalled_ms, available, suspect }, true);
+                Output::CloseSession { session } if self.links.contains_key(&key_of(session)) => {
+                    let key = key_of(session);
+                    let due = self.ordered(key, false).after(self.replicas[index].link.late);
+                    self.post(due, Event::Broken { key });
+                }
+                _ => {}
             }
-            Request::Snapshots => {
-                let held = self.replicas[index].list();
-                self.answer(index, key, seq, held, true);
-            }
-            _ if !session.sealed && session.hello.role != Role::Reader => {
-                let reason = "not sealed".into();
-                self.answer(index, key, seq, Reply::Failed(WireError::Invalid { reason }), false);
-            }
-            Request::OrderedFlush
-                if replica.in_flight.get(&key).is_some_and(|count| *count > 0) =>
-            {
-                self.post(
-                    self.now.after(Duration::from_micros(100)),
-                    Event::Request { key, seq, request },
-                );
-            }
-            Request::SyncPoint { .. } | Request::Dirty { .. } => {
-                let epoch = session.hello.epoch;
-                let reply = replica.execute(epoch, &request, &BTreeMap::new(), self.now);
-                self.answer(index, key, seq, reply, true);
-            }
-            request => {
-                *replica.in_flight.entry(key).or_default() += 1;
-                let was = match request {
-                    Request::Flush | Request::OrderedFlush | Request::Snapshot { .. } => {
-                        replica.blocks.clone()
-                    }
-                    _ => BTreeMap::new(),
-                };
-                let process = replica.process;
-                replica.busy_until = replica.busy_until.max(self.now).after(replica.service);
-                let begins = replica.busy_until;
-                let extra = (replica.extra)(&request) + replica.read_begins(&request);
-                let due = begins.after(self.random(self.disk)).after(extra);
-                self.post(due, Event::Disk { replica: index, process, key, seq, request, was });
-            }
-        }
-    }
-
-    pub(super) fn answer(
-        &mut self,
-        replica: usize,
-        key: SessionKey,
-        seq: u64,
-        reply: Reply,
-        lease: bool,
-    ) {
-        if !self.replicas[replica].sessions.contains_key(&key) {
-            return;
-        }
-        if lease {
-            self.replicas[replica].grant_lease(key, self.now);
-        }
-        let due = self.ordered(key, false).after(self.replicas[replica].late);
-        self.post(due, Event::Reply { key, seq, reply });
-    }
-
-    pub(super) fn check_seals(&mut self, index: usize) {
-        for (key, seq, reply) in self.replicas[index].finished_seals(self.now) {
-            self.answer(index, key, seq, reply, true);
-        }
-        if !self.replicas[index].sealing.is_empty() && self.replicas[index].lease.0 > self.now {
-            self.post(self.replicas[index].lease.0, Event::CheckSeals { replica: index });
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Snapshots (R26): consistency across members, transfer to returning replicas, and reverts.
 
 use super::attach::ms;
-use super::replica::{LOST, SnapshotData};
+use super::values::LOST;
 use super::world::{RaftMode, SIZE, World, index_of, replica_id};
 use crate::{Input, SnapshotError, SnapshotTaken};
 use types::{BLOCK, BlockOp, REGION, SnapshotId};
@@ -11,11 +11,20 @@ pub(super) fn id(n: u64) -> SnapshotId {
     SnapshotId::from_bytes(u128::from(n).to_be_bytes())
 }
 
+fn is_snapshot(request: &Request) -> bool {
+    matches!(request, Request::Snapshot { .. })
+}
+
 impl World {
     pub(super) fn snapshot(&mut self, slot: usize) -> SnapshotId {
         let ticket = self.rng.below(u64::MAX);
         self.step(slot, Input::Snapshot { ticket, snapshot: id(ticket), grouped: false });
         id(ticket)
+    }
+
+    /// Runs until the era is flushed and closed, and the replica is taking the snapshot.
+    fn run_until_snapshot_reaches(&mut self, replica: usize) {
+        self.run_until(|world| world.replicas[replica].link.has_unanswered(is_snapshot));
     }
 
     /// Checks a finished snapshot. Writes were held until this very step, so it must equal each
@@ -32,16 +41,17 @@ impl World {
             && taken.isr_version == self.raft.version
         {
             let replicas: Vec<usize> = taken.replicas.iter().map(|r| index_of(*r)).collect();
-            let held = self.replicas[replicas[0]].held(id(ticket)).cloned().expect("durable");
+            let held = self.replicas[replicas[0]].snapshot(id(ticket));
             let at = self.history.tick();
             for index in &replicas {
                 let replica = &self.replicas[*index];
+                assert!(replica.has_snapshot(id(ticket)), "replica {index}");
                 for block in self.history.written() {
-                    let value = value_in(replica.held(id(ticket)).unwrap(), block);
-                    if value == LOST || value_in(&held, block) == LOST {
+                    let value = replica.value_in(Some(id(ticket)), block);
+                    if value == LOST || held.value(block) == LOST {
                         continue;
                     }
-                    assert_eq!(value, value_in(&held, block), "block {block} of {replicas:?}");
+                    assert_eq!(value, held.value(block), "block {block} of {replicas:?}");
                     let stale = self.history.stale(block, value, slot, at, self.power_lost[*index]);
                     assert!(stale.is_none(), "snapshot: {stale:?}");
                     assert_eq!(value, replica.value(block), "block {block} of replica {index}");
@@ -57,11 +67,11 @@ impl World {
     /// Checks that replica `index` has every committed snapshot, with the right contents.
     pub(super) fn check_committed(&self, index: usize) {
         for (snapshot, held) in &self.committed {
-            let here = self.replicas[index].held(*snapshot);
-            let here = here.unwrap_or_else(|| panic!("replica {index} lacks {snapshot}"));
+            let replica = &self.replicas[index];
+            assert!(replica.has_snapshot(*snapshot), "replica {index} lacks {snapshot}");
             for block in 0..SIZE / BLOCK {
-                let found = value_in(here, block);
-                let right = value_in(held, block);
+                let found = replica.value_in(Some(*snapshot), block);
+                let right = held.value(block);
                 let is_lost = self.may_lose_blocks && (found == LOST || right == LOST);
                 assert!(
                     found == right || is_lost,
@@ -70,10 +80,6 @@ impl World {
             }
         }
     }
-}
-
-fn value_in(held: &SnapshotData, block: u64) -> u64 {
-    held.values.get(&block).copied().unwrap_or_default()
 }
 
 #[test]
@@ -100,7 +106,7 @@ fn snapshot_under_load_is_identical_on_all_members() {
 #[test]
 fn after_a_slow_close_the_snapshot_waits_until_the_members_have_caught_up() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].extra = |request| match request {
+    world.replicas[1].link.slow_reply = |request| match request {
         Request::CloseEra { .. } => ms(1000),
         Request::PrepareSnapshot => ms(20_000),
         _ => ms(0),
@@ -123,7 +129,7 @@ fn a_member_that_does_not_answer_is_dropped_first() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(20));
-    world.replicas[1].stuck_until = world.now.after(ms(60_000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(60_000));
     world.snapshot(slot);
     world.write(slot, 8, 1, false);
     world.run(ms(12_500));
@@ -137,14 +143,14 @@ fn member_without_space_refuses_the_snapshot_and_stays() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 0, 1, false);
     world.run(ms(20));
-    world.replicas[1].snapshots_full = true;
+    world.replicas[1].exhaust_snapshots();
     world.snapshot(slot);
     world.write(slot, 8, 1, false);
     world.run(ms(200));
     assert_eq!(world.slots[slot].snapshots, [Err(SnapshotError::Full(replica_id(1)))]);
     assert_eq!(world.isr(), [0, 1]);
     assert!(world.pending.is_empty(), "held writes were released");
-    world.replicas[1].snapshots_full = false;
+    world.replicas[1].free_pool();
     world.snapshot(slot);
     world.run(ms(200));
     assert!(world.slots[slot].snapshots[1].is_ok());
@@ -157,8 +163,7 @@ fn disconnect_during_the_pause_aborts_only_the_snapshot() {
     world.run(ms(20));
     world.disk = (30_000_000, 30_000_000);
     world.snapshot(slot);
-    // The era is flushed and closed; then the members take the snapshot.
-    world.run(ms(70));
+    world.run_until_snapshot_reaches(1);
     let held = world.write(slot, 8, 1, false);
     world.cut(1, ms(1));
     world.run(ms(20));
@@ -181,10 +186,10 @@ fn member_that_left_after_answering_is_not_listed() {
     world.run(ms(20));
     world.disk = (30_000_000, 30_000_000);
     world.snapshot(slot);
-    // The era is flushed and closed; then the members take the snapshot, the second one slowly.
-    world.run(ms(70));
-    world.replicas[1].stuck_until = world.now.after(ms(800));
-    world.run(ms(40));
+    world.run_until_snapshot_reaches(1);
+    world.replicas[1].drive.stuck_until = world.now.after(ms(800));
+    world.run_until(|world| world.replicas[2].link.count(is_snapshot) == 1);
+    world.run(ms(1));
     world.kill(2, false);
     world.run(ms(100));
     assert_eq!(world.isr(), [0, 1]);
@@ -245,9 +250,8 @@ fn a_new_replica_gets_all_snapshots_and_a_late_one_too() {
         world.run(ms(50));
     }
     world.revive(1);
-    world.run(ms(520));
     // Take another one during the rebuild.
-    world.run(ms(4));
+    world.run_until(|world| world.replicas[1].link.count(is_snapshot) == 1);
     world.snapshot(slot);
     world.run(ms(6000));
     assert_eq!((world.isr(), world.committed.len()), (vec![0, 1], 4));
@@ -266,7 +270,7 @@ fn resync_switches_source_if_a_snapshot_is_unreadable() {
     world.run(ms(20));
     let snapshot = world.snapshot(slot);
     world.run(ms(500));
-    world.replicas[0].rotten_in_snapshots.insert((snapshot, 5));
+    world.replicas[0].rot_in(Some(snapshot), 5);
     world.revive(2);
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1, 2]);
@@ -298,7 +302,7 @@ fn snapshot_from_before_an_expansion_keeps_its_size_on_the_target() {
     world.run(ms(5000));
     assert_eq!(world.isr(), [0, 1]);
     world.check_committed(1);
-    assert_eq!(world.replicas[1].held(snapshot).map(|held| held.size), Some(2 * REGION));
+    assert_eq!(world.replicas[1].snapshot(snapshot).size(), 2 * REGION);
     world.assert_identical();
 }
 
@@ -353,7 +357,7 @@ fn a_snapshot_does_not_hold_writes_behind_a_stuck_disk() {
         world.run(ms(20));
         world.snapshot(slot);
         world.run(core::time::Duration::from_micros(100 * step));
-        world.replicas[1].stuck_until = world.now.after(ms(4000));
+        world.replicas[1].drive.stuck_until = world.now.after(ms(4000));
         world.run(ms(2200));
         let late = |reason: &str| reason.contains("did not answer within");
         if let [Err(SnapshotError::Aborted(reason))] = &world.slots[slot].snapshots[..]
@@ -376,7 +380,7 @@ fn late_reply_to_an_aborted_snapshot_does_not_complete_the_next() {
     world.write(slot, 3, 1, false);
     // Wait until there is no era left to close before a snapshot.
     world.run(ms(32_000));
-    world.replicas[1].stuck_until = world.now.after(ms(2500));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(2500));
     world.snapshot(slot);
     world.run(ms(2200));
     assert!(matches!(world.slots[slot].snapshots[..], [Err(SnapshotError::Aborted(_))]));
@@ -395,11 +399,7 @@ impl World {
         let held = &self.committed[0].1;
         for index in replicas {
             for block in 0..SIZE / BLOCK {
-                assert_eq!(
-                    self.replicas[*index].value(block),
-                    value_in(held, block),
-                    "block {block}"
-                );
+                assert_eq!(self.replicas[*index].value(block), held.value(block), "block {block}");
             }
         }
     }
@@ -449,7 +449,7 @@ fn revert_reaches_every_member() {
 #[test]
 fn revert_that_a_member_misses_fails_the_engine() {
     let (mut world, slot, snapshot) = changed_since_a_snapshot();
-    world.replicas[1].snapshots.clear();
+    world.replicas[1].drop_snapshot(snapshot);
     world.step(slot, Input::Revert { ticket: 5, snapshot });
     world.run(ms(1000));
     assert!(matches!(world.slots[slot].reverted[..], [Err(_)]));

@@ -2,6 +2,7 @@
 //! sectors (R4, R8, R18, R20, R21).
 
 use super::attach::ms;
+use super::host::is_hash;
 use super::world::World;
 use crate::Input;
 use types::{BLOCK, Era, HASH_BLOCK, IoError, REGION};
@@ -11,14 +12,14 @@ use wire::Request;
 #[test]
 fn replica_that_is_slow_to_close_an_era_stays_in_the_isr() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].extra =
+    world.replicas[1].link.slow_reply =
         |request| ms(if matches!(request, Request::CloseEra { .. }) { 90_000 } else { 0 });
     for round in 0..1300 {
         world.write(slot, round % 500, 1, false);
         world.run(ms(100));
         assert_eq!(world.isr(), [0, 1], "after {round} writes");
     }
-    assert!(world.replicas.iter().all(|replica| replica.eras == [Era(1)]));
+    assert!(world.replicas.iter().all(|replica| replica.link.closed_eras() == [Era(1)]));
 }
 
 /// A dying disk takes several seconds per request, and the second write waits for the first. Found
@@ -26,7 +27,7 @@ fn replica_that_is_slow_to_close_an_era_stays_in_the_isr() {
 #[test]
 fn repeatedly_slow_replica_does_not_fail_the_volume() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].extra =
+    world.replicas[1].link.slow_disk =
         |request| ms(if matches!(request, Request::Write { .. }) { 5500 } else { 0 });
     let writes = [1, 2].map(|_| world.write(slot, 5, 1, false));
     world.run(ms(9500));
@@ -39,7 +40,7 @@ fn stop_with_slow_steps_is_clean() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 5, 1, false);
     world.run(ms(20));
-    world.replicas[1].extra = |_| ms(3000);
+    world.replicas[1].link.slow_disk = |_| ms(3000);
     world.step(slot, Input::Stop);
     world.run(ms(11_000));
     assert_eq!(world.slots[slot].stopped, Some(true));
@@ -51,7 +52,7 @@ fn target_that_is_slower_than_the_writes_still_joins() {
     let (mut world, slot) = World::active(2);
     world.kill(1, false);
     world.run(ms(500));
-    world.replicas[1].service = ms(4);
+    world.replicas[1].drive.service = ms(4);
     world.revive(1);
     let mut in_flight = Vec::new();
     for round in 0..8000 {
@@ -81,11 +82,16 @@ fn a_write_does_not_wait_for_all_steps_of_a_region_copy() {
         world.write(slot, block * HASH_BLOCK / BLOCK, 1, false);
     }
     world.run(ms(500));
-    world.replicas[1].extra = |_| ms(1300);
+    world.replicas[1].link.slow_reply = |request| match request {
+        Request::Write { offset, .. } => ms(1300 * (1 + offset / (2 * HASH_BLOCK))),
+        _ => ms(0),
+    };
     world.revive(1);
-    world.run(ms(1000));
+    world.run_until(|world| world.replicas[1].link.count(Request::is_change) > 0);
     let write = world.write(slot, 0, 1, false);
-    world.run(ms(5000));
+    world.run(ms(1000));
+    assert_eq!(world.result(write), None, "the copy has locked its range");
+    world.run(ms(4000));
     assert_eq!(world.result(write), Some(Ok(())), "{:?}", world.slots[slot].failed);
 }
 
@@ -93,7 +99,7 @@ fn a_write_does_not_wait_for_all_steps_of_a_region_copy() {
 #[test]
 fn member_whose_lease_is_always_late_is_dropped_before_reads_fail() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].late = ms(2600);
+    world.replicas[1].link.late = ms(2600);
     let read = |world: &mut World| {
         let read = world.read(slot, 5);
         for block in 0..95 {
@@ -118,7 +124,7 @@ fn reads_stop_before_a_short_lease_expires() {
         assert_eq!(world.result(read), Some(Ok(())), "pings renew a lease of {lease:?} in time");
         world.write(slot, 5, 1, true);
         world.run(ms(10));
-        world.replicas[1].silent_until = world.now.after(ms(60_000));
+        world.replicas[1].link.silent_until = world.now.after(ms(60_000));
         world.run(ms(900));
         let read = world.read(slot, 5);
         world.run(ms(50));
@@ -130,9 +136,11 @@ fn reads_stop_before_a_short_lease_expires() {
 #[test]
 fn unanswered_read_on_the_only_replica_fails_alone() {
     let mut world = World::new(5, 1, &[0]);
+    // The store answers without its disk where nothing is allocated.
+    world.replicas[0].preset(0, 1_000_000);
     let slot = world.attach(0, &[]);
     world.run(ms(100));
-    world.replicas[0].extra = |request| {
+    world.replicas[0].link.slow_disk = |request| {
         ms(if matches!(request, Request::Read { offset: BLOCK, .. }) { 20_000 } else { 0 })
     };
     let bad = world.read(slot, 1);
@@ -149,14 +157,17 @@ fn unanswered_read_on_the_only_replica_fails_alone() {
 fn resync_stuck_on_the_only_source_does_not_block_writes() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 5, 1, false);
+    // An empty target would be filled without a comparison.
+    world.run(ms(20));
     world.kill(1, false);
     world.run(ms(1000));
     world.write(slot, 5, 1, false);
     world.run(ms(1000));
     assert_eq!(world.isr(), [0]);
-    world.replicas[0].extra =
+    world.replicas[0].link.slow_disk =
         |request| ms(if matches!(request, Request::Hash { .. }) { 20_000 } else { 0 });
     world.revive(1);
+    world.run_until(|world| world.replicas[0].link.has_unanswered(is_hash));
     let mut writes = Vec::new();
     for _ in 0..300 {
         writes.push(world.write(slot, 300, 1, false));

@@ -1,9 +1,10 @@
-//! The test world: engines, replicas, links and Raft on one simulated clock. Messages on a link
+//! The test world: engines, the hosts of replicas, links and Raft on one simulated clock. Messages on a link
 //! stay in order; disk operations complete in any order.
 
 use super::history::History;
-use super::replica::{Cell, LOST, Replica, SessionKey, SnapshotData, payload, value_at};
+use super::host::{Host, SnapshotData};
 use super::trace::Trace;
+use super::values::{LOST, payload, value_at};
 use crate::{
     CompareResult, Engine, EngineConfig, Input, IsrAnswer, IsrChange, IsrView, LinkId, MemberSpec,
     Output, SnapshotError, SnapshotTaken,
@@ -12,15 +13,17 @@ use core::time::Duration;
 use kit::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use types::{
-    BLOCK, BlockOp, BlockResult, Buf, BufMut, ClusterId, EngineInstance, Epoch, InSync,
-    Incarnation, Instant, IoId, IsrVersion, NodeId, Process, ReplicaId, SnapshotId, Timeouts,
-    VolumeId,
+    BLOCK, BlockOp, BlockResult, Buf, ClusterId, EngineInstance, Epoch, InSync, Incarnation,
+    Instant, IoId, IsrVersion, NodeId, Process, ReplicaId, SnapshotId, Timeouts, VolumeId,
 };
 use wire::{Hello, Reply, Request};
 
 /// The shortest I/O timeout, so that tests reach it.
 pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const SIZE: u64 = (2 << 20) + (192 << 10);
+
+/// Identifies a session by the engine's slot and its link id.
+pub(super) type SessionKey = (usize, u64);
 
 pub(super) fn replica_id(index: usize) -> ReplicaId {
     ReplicaId::from_bytes((index as u128 + 1).to_be_bytes())
@@ -54,17 +57,6 @@ pub(super) enum Event {
     Broken {
         key: SessionKey,
     },
-    Disk {
-        replica: usize,
-        process: u64,
-        key: SessionKey,
-        seq: u64,
-        request: Request,
-        was: BTreeMap<u64, Cell>,
-    },
-    CheckSeals {
-        replica: usize,
-    },
     Commit {
         slot: usize,
         ticket: u64,
@@ -79,6 +71,14 @@ pub(super) enum Event {
         slot: usize,
         input: Input,
     },
+}
+
+/// What happens next. Of those that are due at the same time, the first variant goes first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Next {
+    EngineTimer { slot: usize },
+    Host { replica: usize },
+    Event,
 }
 
 /// What Raft does with proposals.
@@ -158,7 +158,7 @@ pub(super) struct World {
     /// When the last message of a link and direction arrives.
     last: BTreeMap<(SessionKey, bool), Instant>,
     pub(super) links: BTreeMap<SessionKey, usize>,
-    pub(super) replicas: Vec<Replica>,
+    pub(super) replicas: Vec<Host>,
     pub(super) raft: Raft,
     pub(super) slots: Vec<Slot>,
     pub(super) history: History,
@@ -195,15 +195,23 @@ pub(super) struct World {
 impl World {
     /// `count` replicas; those in `isr` are in sync.
     pub(super) fn new(seed: u64, count: usize, isr: &[usize]) -> Self {
+        Self::with_size(seed, count, isr, SIZE)
+    }
+
+    /// Like [`Self::new`], for a volume of `size` bytes.
+    pub(super) fn with_size(seed: u64, count: usize, isr: &[usize], size: u64) -> Self {
+        let mut rng = Rng::from_seed(seed);
+        let replicas =
+            (0..count).map(|index| Host::new(replica_id(index), size, rng.fork())).collect();
         Self {
             now: Instant(1_000_000_000),
-            rng: Rng::from_seed(seed),
+            rng,
             queue: BTreeMap::new(),
             ordinal: 0,
             trace: Trace::if_enabled(seed),
             last: BTreeMap::new(),
             links: BTreeMap::new(),
-            replicas: (0..count).map(|_| Replica::new(SIZE)).collect(),
+            replicas,
             raft: Raft {
                 epoch: Epoch(0),
                 version: IsrVersion(0),
@@ -231,7 +239,7 @@ impl World {
             committed: Vec::new(),
             differing: 0,
             scrub: Duration::from_secs(7 * 86_400),
-            size: SIZE,
+            size,
         }
     }
 
@@ -249,7 +257,7 @@ impl World {
             in_isr: self.raft.isr.contains(&index),
             is_new: !self.raft.isr.contains(&index) && !self.raft.sealed.contains_key(&index),
             node_down: down.contains(&index),
-            seed: self.replicas.get(index).and_then(|replica| Some(replica.seed.as_ref()?.0)),
+            seed: self.replicas.get(index).and_then(|replica| replica.seed),
         }
     }
 
@@ -371,8 +379,9 @@ impl World {
             Output::Send { link, seq, request, background } => {
                 self.slots[slot].background_requests += u64::from(background);
                 let key = (slot, link.0);
-                assert!(self.slots[slot].links.contains_key(&link.0), "sent on a closed link");
-                let due = self.ordered(key, true);
+                let replica = *self.slots[slot].links.get(&link.0).expect("the link is open");
+                let delay = (self.replicas[replica].link.slow_request)(&request);
+                let due = self.ordered(key, true).after(delay);
                 self.post(due, Event::Request { key, seq, request });
             }
             Output::Disconnect { link } => {
@@ -471,16 +480,32 @@ impl World {
     fn check_in_sync(&self, block: u64, slot: usize, at: u64, durable: bool) {
         for index in &self.raft.isr {
             let replica = &self.replicas[*index];
-            let value = if durable { replica.durable_value(block) } else { replica.value(block) };
-            let lost = self.power_lost[*index];
-            if let Some(why) = self
-                .history
-                .stale(block, value, slot, at, lost)
-                .filter(|_| !(self.may_lose_blocks && value == LOST))
-            {
+            let value =
+                if durable { replica.value_on_medium(block) } else { replica.written_value(block) };
+            let mut violation = self.stale_on(*index, block, value, slot, at);
+            // Only a recovery of the pool is conclusive, but it is too slow for every block.
+            if durable && violation.is_some() {
+                violation = self.stale_on(*index, block, replica.durable_value(block), slot, at);
+            }
+            if let Some(why) = violation {
                 panic!("replica {index} of the ISR, durable: {durable}: {why}");
             }
         }
+    }
+
+    /// Explains why replica `index` must not have `value` in `block`; see [`History::stale`].
+    fn stale_on(
+        &self,
+        index: usize,
+        block: u64,
+        value: u64,
+        slot: usize,
+        at: u64,
+    ) -> Option<String> {
+        if self.may_lose_blocks && value == LOST {
+            return None;
+        }
+        self.history.stale(block, value, slot, at, self.power_lost[index])
     }
 
     // ---- time --------------------------------------------------------------------------------
@@ -510,34 +535,47 @@ impl World {
 
     pub(super) fn run(&mut self, time: Duration) {
         let end = self.now.after(time);
-        loop {
-            let timer = (0..self.slots.len())
-                .filter(|slot| self.slots[*slot].alive)
-                .filter_map(|slot| Some((self.slots[slot].engine.next_timer()?, slot)))
-                .min();
-            let event = self.queue.first_key_value().map(|(at, _)| *at);
-            match (timer, event) {
-                (Some((at, slot)), next) if next.is_none_or(|(e, _)| at <= e) => {
-                    if at > end {
-                        break;
-                    }
-                    self.now = self.now.max(at);
+        // The test may have made a store answer since the last run.
+        for replica in 0..self.replicas.len() {
+            self.forward_outputs(replica);
+        }
+        while let Some((at, next)) = self.next().filter(|(at, _)| *at <= end) {
+            self.now = self.now.max(at);
+            match next {
+                Next::EngineTimer { slot } => {
                     self.step(slot, Input::Tick);
                     let again = self.slots[slot].engine.next_timer();
                     assert!(again.is_none_or(|t| t > self.now), "the timer makes no progress");
                 }
-                (_, Some((at, ordinal))) => {
-                    if at > end {
-                        break;
-                    }
-                    self.now = self.now.max(at);
-                    let event = self.queue.remove(&(at, ordinal)).unwrap();
+                Next::Host { replica } => self.wake(replica),
+                Next::Event => {
+                    let (_, event) = self.queue.pop_first().unwrap();
                     self.handle(event);
                 }
-                _ => break,
             }
         }
         self.now = self.now.max(end);
+    }
+
+    /// Runs in small steps until `condition` holds, which must happen within five seconds.
+    #[track_caller]
+    pub(super) fn run_until(&mut self, condition: impl Fn(&Self) -> bool) {
+        let end = self.now.after(Duration::from_secs(5));
+        while !condition(self) {
+            assert!(self.now < end, "the condition has not come true");
+            self.run(Duration::from_micros(20));
+        }
+    }
+
+    fn next(&self) -> Option<(Instant, Next)> {
+        let engines = self.slots.iter().enumerate().filter(|(_, slot)| slot.alive);
+        let timers = engines
+            .filter_map(|(slot, of)| Some((of.engine.next_timer()?, Next::EngineTimer { slot })));
+        let hosts = self.replicas.iter().enumerate();
+        let hosts =
+            hosts.filter_map(|(replica, host)| Some((host.next_due()?, Next::Host { replica })));
+        let event = self.queue.first_key_value().map(|((at, _), _)| (*at, Next::Event));
+        timers.chain(hosts).chain(event).min()
     }
 
     fn handle(&mut self, event: Event) {
@@ -545,10 +583,8 @@ impl World {
             Event::Hello { key, .. }
             | Event::Request { key, .. }
             | Event::Reply { key, .. }
-            | Event::Closed { key } => self.links.get(key).map(|r| self.replicas[*r].silent_until),
-            Event::Disk { replica, .. } => {
-                let replica = &self.replicas[*replica];
-                Some(replica.silent_until.max(replica.stuck_until))
+            | Event::Closed { key } => {
+                self.links.get(key).map(|r| self.replicas[*r].link.silent_until)
             }
             _ => None,
         };
@@ -563,48 +599,12 @@ impl World {
                     self.step(key.0, Input::Reply { link: LinkId(key.1), seq, reply });
                 }
             }
-            Event::Closed { key } => {
-                if let Some(replica) = self.links.remove(&key) {
-                    self.replicas[replica].sessions.remove(&key);
-                    self.check_seals(replica);
-                }
-            }
+            Event::Closed { key } => self.closed(key),
             Event::Broken { key } => {
                 if self.slots[key.0].links.remove(&key.1).is_some() {
                     self.step(key.0, Input::Disconnected { link: LinkId(key.1) });
                 }
             }
-            Event::Disk { replica, process, key, seq, request, was } => {
-                let epoch = self.slots[key.0].epoch;
-                let here = &mut self.replicas[replica];
-                if here.process != process {
-                    return;
-                }
-                here.progress = self.now;
-                here.read_ended(key, &request);
-                let mut reply = here.execute(epoch, &request, &was, self.now);
-                if let Reply::Data { data, .. } = &mut reply
-                    && here.garbled > 0
-                {
-                    here.garbled -= 1;
-                    let mut other = BufMut::zeroed(data.len());
-                    other.as_mut_slice().copy_from_slice(data.as_slice());
-                    other.as_mut_slice()[0] ^= 0x40;
-                    *data = other.freeze();
-                }
-                if let Some(count) = here.in_flight.get_mut(&key) {
-                    *count -= 1;
-                }
-                let close = matches!(request, Request::Close { .. });
-                self.answer(replica, key, seq, reply, !close);
-                if close {
-                    // The replica ends the session after this reply.
-                    let due = self.ordered(key, false);
-                    self.post(due, Event::Broken { key });
-                }
-                self.check_seals(replica);
-            }
-            Event::CheckSeals { replica } => self.check_seals(replica),
             Event::Commit { slot, ticket, version, change } => {
                 self.commit(slot, ticket, version, &change);
             }

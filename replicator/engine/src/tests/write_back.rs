@@ -1,6 +1,7 @@
 //! Writes that are acknowledged once the local replica has them (R28). The history checker verifies
 //! the data of every read and flush.
 
+use super::values::ROT;
 use super::world::World;
 use crate::Input;
 use core::time::Duration;
@@ -14,7 +15,7 @@ const ROUND_TRIP: Duration = Duration::from_millis(100);
 fn fresh() -> (World, usize) {
     let (mut world, slot) = World::active(2);
     world.step(slot, Input::WriteBack(true));
-    world.replicas[1].late = ROUND_TRIP;
+    world.replicas[1].link.late = ROUND_TRIP;
     (world, slot)
 }
 
@@ -57,8 +58,7 @@ impl World {
     /// Kills the engine, drops what it had sent, and starts another for its device.
     fn restart_engine(&mut self, slot: usize) -> usize {
         self.crash(slot);
-        self.kill(1, false);
-        self.revive(1);
+        self.cut(1, Duration::ZERO);
         self.resumed = true;
         self.attach(0, &[])
     }
@@ -108,7 +108,8 @@ fn at_most_one_mebibyte_is_unreplicated() {
 #[test]
 fn write_survives_the_local_disk_and_is_not_read_before_it_is_replicated() {
     let (mut world, slot) = writing_back();
-    world.replicas[1].extra = |request| if request.is_change() { 500 * MS } else { Duration::ZERO };
+    world.replicas[1].link.slow_disk =
+        |request| if request.is_change() { 500 * MS } else { Duration::ZERO };
     assert_eq!(world.timed_write(slot, 3), 0);
     world.kill(0, true);
     world.cut(0, Duration::ZERO);
@@ -127,20 +128,21 @@ fn resumed_device_gets_the_write_from_the_local_replica() {
     world.assert_identical();
 }
 
-/// The daemon has crashed with an unreplicated write to block 3. The crash has hidden that block 0, which
-/// was flushed, has rotted on the local replica. Returns the right values of both.
+/// The daemon has crashed with an unreplicated write to block 19, whose extent the remote replica lacks. The
+/// crash has hidden that block 0, which was flushed, has rotted on the local replica. Returns the right values
+/// of both.
 fn crashed_with_bit_rot() -> (World, usize, [u64; 2]) {
     let (mut world, slot) = writing_back();
     world.unreplicated = Some(Default::default());
     world.write(slot, 0, 1, true);
     world.run(1000 * MS);
     world.silence(1, 1000 * MS);
-    assert_eq!(world.timed_write(slot, 3), 0);
-    let values = [0, 3].map(|block| world.replicas[0].value(block));
-    world.replicas[0].forgets_checksums = true;
+    assert_eq!(world.timed_write(slot, 19), 0);
+    let values = [0, 19].map(|block| world.replicas[0].value(block));
     world.replicas[0].rot(0);
     world.crash(slot);
     world.kill(0, false);
+    assert_eq!(world.replicas[0].value(0), ROT);
     world.revive(0);
     (world, slot, values)
 }
@@ -149,7 +151,7 @@ fn crashed_with_bit_rot() -> (World, usize, [u64; 2]) {
 fn resumed_device_gets_only_the_unreplicated_writes_from_a_replica_without_checksums() {
     let (mut world, slot, values) = crashed_with_bit_rot();
     world.resume(slot);
-    assert_eq!([0, 3].map(|block| world.replicas[0].value(block)), values);
+    assert_eq!([0, 19].map(|block| world.replicas[0].value(block)), values);
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
 }
@@ -157,21 +159,21 @@ fn resumed_device_gets_only_the_unreplicated_writes_from_a_replica_without_check
 #[test]
 fn resumed_device_waits_for_a_slow_copy_of_its_unreplicated_writes() {
     let (mut world, slot, values) = crashed_with_bit_rot();
-    world.replicas[1].extra =
+    world.replicas[1].link.slow_disk =
         |request| if request.is_change() { 1000 * MS } else { Duration::ZERO };
     world.resume(slot);
-    assert_eq!([0, 3].map(|block| world.replicas[0].value(block)), values);
+    assert_eq!([0, 19].map(|block| world.replicas[0].value(block)), values);
 }
 
 #[test]
 fn resumed_device_stops_waiting_for_a_copy_of_its_unreplicated_writes() {
     let (mut world, slot, _) = crashed_with_bit_rot();
-    world.replicas[1].extra =
+    world.replicas[1].link.slow_disk =
         |request| if request.is_change() { 60_000 * MS } else { Duration::ZERO };
     let next = world.restart_engine(slot);
     world.run(6000 * MS);
     assert_eq!(world.slots[next].activations, [[0]]);
-    let read = world.read(next, 3);
+    let read = world.read(next, 19);
     world.round_trips(read);
 }
 
@@ -180,13 +182,13 @@ fn resumed_device_keeps_an_unreplicated_write_that_the_other_replica_cannot_take
     for is_full in [true, false] {
         let (mut world, slot, _) = crashed_with_bit_rot();
         if is_full {
-            world.replicas[1].full = true;
+            world.replicas[1].fill_pool();
         } else {
-            world.replicas[1].extra =
+            world.replicas[1].link.slow_disk =
                 |request| if request.is_change() { 2500 * MS } else { Duration::ZERO };
         }
         let next = world.resume(slot);
-        let read = world.read(next, 3);
+        let read = world.read(next, 19);
         world.round_trips(read);
     }
 }
@@ -225,7 +227,7 @@ fn device_is_resumed_without_the_local_replica_only_after_a_clean_stop() {
 fn full_replica_leaves_the_isr_only_if_it_had_reported_space() {
     for reported in [false, true] {
         let (mut world, slot) = writing_back();
-        world.replicas[1].full = true;
+        world.replicas[1].fill_pool();
         world.run(if reported { 2000 * MS } else { Duration::ZERO });
         let write = world.write(slot, 300, 1, false);
         world.run(400 * MS);
@@ -240,9 +242,9 @@ fn write_waits_for_space_if_a_replica_refuses_it_before_the_local_one_has_it() {
     world.step(slot, Input::WriteBack(true));
     world.write(slot, 0, 1, true);
     world.run(1000 * MS);
-    world.replicas[0].late = ROUND_TRIP;
-    world.replicas[2].late = 2 * ROUND_TRIP;
-    world.replicas[1].full = true;
+    world.replicas[0].link.late = ROUND_TRIP;
+    world.replicas[2].link.late = 2 * ROUND_TRIP;
+    world.replicas[1].fill_pool();
     let write = world.write(slot, 300, 1, false);
     world.run(400 * MS);
     assert_eq!(world.result(write), None);
@@ -256,7 +258,7 @@ fn writes_wait_for_all_while_two_replicas_are_local() {
     world.step(slot, Input::WriteBack(true));
     let members = [(0, 0), (1, 0), (2, 2)].map(|(index, node)| world.member(index, node, &[]));
     world.step(slot, Input::Members(members.into()));
-    world.replicas[1].late = ROUND_TRIP;
+    world.replicas[1].link.late = ROUND_TRIP;
     world.run(3000 * MS);
     world.write(slot, 0, 1, true);
     world.run(1000 * MS);

@@ -1,14 +1,19 @@
 //! Foreground I/O (R4, R8, R13, R16, R24, R28, R29).
 
 use super::attach::ms;
+use super::host::EXTENT;
 use super::world::{RaftMode, World};
 use crate::MemberRole;
 use types::{BLOCK, BlockOp, IoError};
+use wire::{Reply, Request, WireError};
+
+/// The last block of the first extent. A write of several blocks from here needs a second extent.
+const LAST: u64 = EXTENT / BLOCK - 1;
 
 #[test]
 fn a_write_is_acknowledged_when_every_member_has_it() {
     let (mut world, slot) = World::active(3);
-    world.replicas[2].stuck_until = world.now.after(ms(700));
+    world.replicas[2].drive.stuck_until = world.now.after(ms(700));
     let write = world.write(slot, 5, 1, false);
     world.run(ms(690));
     assert_eq!(world.result(write), None);
@@ -114,7 +119,7 @@ fn reads_wait_for_all_leases() {
 #[test]
 fn overlapping_writes_go_one_by_one() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].stuck_until = world.now.after(ms(100));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(100));
     let first = world.write(slot, 4, 3, false);
     let second = world.write(slot, 5, 1, false);
     let apart = world.write(slot, 7, 1, false);
@@ -142,30 +147,32 @@ fn flush_syncs_each_member_once() {
     let again = world.io(slot, BlockOp::Flush);
     assert_eq!((world.result(flush), world.result(again)), (Some(Ok(())), Some(Ok(()))));
     for replica in &world.replicas {
-        assert_eq!((replica.flushes, replica.durable_value(1)), (1, replica.value(1)));
+        assert_eq!((replica.link.flushes(), replica.durable_value(1)), (1, replica.value(1)));
     }
     let fua = world.write(slot, 1, 1, true);
     world.run(ms(10));
     assert_eq!(world.result(fua), Some(Ok(())));
-    assert!(world.replicas.iter().all(|r| r.flushes == 2 && r.durable_value(1) == r.value(1)));
+    assert!(
+        world.replicas.iter().all(|r| r.link.flushes() == 2 && r.durable_value(1) == r.value(1))
+    );
 }
 
 #[test]
 fn a_full_pool_changes_nothing() {
     for full in [vec![0, 1], vec![0], vec![1]] {
         let (mut world, slot) = World::active(2);
-        world.write(slot, 0, 2, false);
+        world.write(slot, LAST - 1, 2, false);
         world.run(ms(10));
-        full.iter().for_each(|r| world.replicas[*r].full = true);
-        let before: Vec<u64> = (0..8).map(|b| world.replicas[0].value(b)).collect();
-        let write = world.write(slot, 1, 4, false);
-        let behind = world.write(slot, 0, 2, false);
+        full.iter().for_each(|r| world.replicas[*r].fill_pool());
+        let before: Vec<u64> = (LAST + 1..LAST + 7).map(|b| world.replicas[0].value(b)).collect();
+        let write = world.write(slot, LAST, 4, false);
+        let behind = world.write(slot, LAST - 1, 2, false);
         world.run(ms(30));
         assert_eq!(world.result(write), None, "{full:?}");
         assert_eq!(world.result(behind), Some(Ok(())), "allocated blocks can be written");
         world.assert_identical();
-        let after: Vec<u64> = (2..8).map(|b| world.replicas[0].value(b)).collect();
-        assert_eq!((after.as_slice(), world.isr()), (&before[2..], vec![0, 1]));
+        let after: Vec<u64> = (LAST + 1..LAST + 7).map(|b| world.replicas[0].value(b)).collect();
+        assert_eq!((after, world.isr()), (before, vec![0, 1]));
     }
 }
 
@@ -173,16 +180,16 @@ fn a_full_pool_changes_nothing() {
 #[test]
 fn rollback_is_covered_by_the_next_flush() {
     let (mut world, slot) = World::active(2);
-    world.write(slot, 0, 2, false);
+    world.write(slot, LAST - 1, 2, false);
     world.run(ms(10));
     let flush = |world: &mut World| {
         let flush = world.io(slot, BlockOp::Flush);
         world.run(ms(10));
-        (world.result(flush), world.replicas[0].flushes)
+        (world.result(flush), world.replicas[0].link.flushes())
     };
     assert_eq!(flush(&mut world), (Some(Ok(())), 1));
-    world.replicas[1].full = true;
-    let write = world.write(slot, 1, 4, false);
+    world.replicas[1].fill_pool();
+    let write = world.write(slot, LAST, 4, false);
     world.run(ms(30));
     assert_eq!(world.result(write), None);
     assert_eq!(flush(&mut world), (Some(Ok(())), 2));
@@ -194,14 +201,14 @@ fn rollback_is_covered_by_the_next_flush() {
 #[test]
 fn a_full_pool_that_cannot_be_read_is_resynced() {
     let (mut world, slot) = World::active(2);
-    world.write(slot, 0, 2, false);
+    world.write(slot, LAST - 1, 2, false);
     world.run(ms(10));
-    world.replicas[1].full = true;
-    world.replicas[1].rot(1);
-    let write = world.write(slot, 1, 4, false);
+    world.replicas[1].fill_pool();
+    world.replicas[1].rot(LAST);
+    let write = world.write(slot, LAST, 4, false);
     world.run(ms(50));
     assert_eq!((world.result(write), world.isr()), (None, vec![0]));
-    world.replicas[1].full = false;
+    world.replicas[1].free_pool();
     world.run(ms(12_000));
     assert_eq!(world.result(write), Some(Ok(())));
     assert_eq!(world.isr(), [0, 1]);
@@ -214,11 +221,11 @@ fn a_full_pool_that_cannot_be_read_is_resynced() {
 fn replica_that_restarts_during_a_rollback_is_resynced() {
     for (cut, victim) in (0..60).flat_map(|cut| [(cut, 0), (cut, 1)]) {
         let (mut world, slot) = World::active(4);
-        world.write(slot, 0, 2, false);
+        world.write(slot, LAST - 1, 2, false);
         world.run(ms(10));
-        world.replicas[2].full = true;
+        world.replicas[2].fill_pool();
         world.disk = (4_000_000, 8_000_000);
-        let write = world.write(slot, 1, 4, false);
+        let write = world.write(slot, LAST, 4, false);
         world.run(core::time::Duration::from_micros(500 * cut));
         // Keep another shrink pending, so that this member is not dropped merely for its link.
         world.raft.mode = RaftMode::Lost;
@@ -229,12 +236,12 @@ fn replica_that_restarts_during_a_rollback_is_resynced() {
         world.run(ms(1500));
         world.raft.mode = RaftMode::Normal;
         world.run(ms(1000));
-        let behind = world.write(slot, 1, 1, false);
+        let behind = world.write(slot, LAST, 1, false);
         world.run(ms(500));
         let results = (world.result(write), world.result(behind));
         let expected = (None, Some(Ok(())));
         assert_eq!(results, expected, "cut {cut}, replica {victim}");
-        world.replicas[2].full = false;
+        world.replicas[2].free_pool();
         world.revive(3);
         world.run(ms(5000));
         assert_eq!(world.isr(), [0, 1, 2, 3], "cut {cut}, replica {victim}");
@@ -246,7 +253,7 @@ fn replica_that_restarts_during_a_rollback_is_resynced() {
 fn a_full_pool_of_a_target_ends_its_resync_only() {
     let mut world = World::new(3, 2, &[0]);
     world.replicas[0].preset(100, 1_000_000);
-    world.replicas[1].full = true;
+    world.replicas[1].fill_pool();
     let slot = world.attach(0, &[]);
     world.run(ms(1000));
     for block in 0..20 {
@@ -254,7 +261,7 @@ fn a_full_pool_of_a_target_ends_its_resync_only() {
         world.run(ms(200));
         assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]));
     }
-    world.replicas[1].full = false;
+    world.replicas[1].free_pool();
     world.run(ms(12_000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
@@ -266,14 +273,14 @@ fn a_full_pool_of_a_target_ends_its_resync_only() {
 fn joining_target_with_a_full_pool_leaves_and_the_write_succeeds() {
     for mode in [RaftMode::Lost, RaftMode::Unknown] {
         let (mut world, slot) = World::joining(mode, 800);
-        world.replicas[1].full = true;
+        world.replicas[1].fill_pool();
         let write = world.write(slot, 2, 1, false);
         world.run(ms(2000));
         assert_eq!(world.result(write), None, "{mode:?}: it may be in the ISR already");
         world.raft.mode = RaftMode::Normal;
         world.run(ms(1000));
         assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]), "{mode:?}");
-        world.replicas[1].full = false;
+        world.replicas[1].free_pool();
         world.run(ms(12_000));
         assert_eq!(world.isr(), [0, 1]);
         world.assert_identical();
@@ -285,21 +292,30 @@ fn a_bad_sector_is_read_elsewhere() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 8, 1, false);
     world.run(ms(10));
-    world.replicas[0].unreadable.insert(8);
+    world.replicas[0].make_unreadable(8);
     let read = world.read(slot, 8);
     world.run(ms(10));
     assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]));
-    world.replicas.iter_mut().for_each(|replica| assert!(replica.unreadable.insert(8)));
+    world.replicas.iter_mut().for_each(|replica| replica.make_unreadable(8));
     let read = world.read(slot, 8);
     world.run(ms(10));
     assert_eq!(world.result(read), Some(Err(IoError::Io)));
     assert_eq!(world.slots[slot].failed, None);
 }
 
+/// A store whose disk fails a write closes its pool instead of answering (R13), so only the link can
+/// deliver this reply.
+fn failed_write(request: &Request, reply: Reply) -> Reply {
+    if request.is_change() {
+        return Reply::Failed(WireError::ReplicaFailed { reason: "gone".into() });
+    }
+    reply
+}
+
 #[test]
 fn write_error_fails_the_replica_permanently() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].write_errors = true;
+    world.replicas[1].link.replace = failed_write;
     let write = world.write(slot, 8, 1, false);
     world.run(ms(50));
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]));
@@ -307,14 +323,14 @@ fn write_error_fails_the_replica_permanently() {
     world.run(ms(5000));
     assert_eq!(world.isr(), [0], "R11");
     assert_eq!(world.slots[slot].engine.status().members[1].role, MemberRole::Failed);
-    assert!(world.replicas[1].sessions.is_empty(), "it is left alone");
+    assert!(!world.is_linked(1), "it is left alone");
 }
 
 #[test]
 fn write_error_during_a_resync_fails_the_target_permanently() {
     let mut world = World::new(3, 2, &[0]);
     world.replicas[0].preset(100, 1_000_000);
-    world.replicas[1].write_errors = true;
+    world.replicas[1].link.replace = failed_write;
     let slot = world.attach(0, &[]);
     world.run(ms(3000));
     assert_eq!(
@@ -327,7 +343,7 @@ fn write_error_during_a_resync_fails_the_target_permanently() {
 #[test]
 fn a_stuck_disk_is_dropped_before_the_io_fails() {
     let (mut world, slot) = World::active(2);
-    world.replicas[1].stuck_until = world.now.after(ms(30_000));
+    world.replicas[1].drive.stuck_until = world.now.after(ms(30_000));
     let write = world.write(slot, 8, 1, false);
     world.run(ms(7000));
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0]));
@@ -380,8 +396,8 @@ fn completed_requests_are_counted() {
 #[test]
 fn death_of_a_full_replica_fails_neither_the_write_nor_the_volume() {
     let (mut world, slot) = World::active(3);
-    world.replicas[1].full = true;
-    world.replicas[2].stuck_until = world.now.after(ms(300));
+    world.replicas[1].fill_pool();
+    world.replicas[2].drive.stuck_until = world.now.after(ms(300));
     let write = world.write(slot, 9, 1, false);
     world.run(ms(3));
     world.kill(1, false);
@@ -396,7 +412,7 @@ fn bad_sector_on_the_last_reachable_replica_fails_only_that_read() {
     let (mut world, slot) = World::active(2);
     world.write(slot, 8, 1, false);
     world.run(ms(20));
-    world.replicas[0].unreadable.insert(8);
+    world.replicas[0].make_unreadable(8);
     world.silence(1, ms(20_000));
     let read = world.read(slot, 8);
     world.run(ms(13_000));

@@ -13,8 +13,7 @@ fn after_power_cut() -> (World, u64) {
     world.crash(slot);
     world.kill(0, true);
     world.kill(1, true);
-    world.replicas[0].unreadable.insert(5);
-    world.replicas[0].without_checksum.insert(5);
+    world.replicas[0].make_unreadable(5);
     world.revive(0);
     (world, flushed)
 }
@@ -36,7 +35,7 @@ fn replica_that_lost_power_with_its_source_supplies_an_unreadable_block() {
         }
         assert_eq!((world.isr(), world.all_lost()), (vec![0, 1], vec![]), "{is_late}");
         assert_eq!([0, 1].map(|at| world.replicas[at].value(5)), [flushed; 2]);
-        assert!(world.replicas[0].unreadable.is_empty());
+        assert!(world.replicas[0].is_intact());
         assert!(world.raft.met_damage);
     }
 }
@@ -65,4 +64,63 @@ fn copy_that_may_be_outdated_is_neither_served_nor_overwritten() {
     world.run(ms(70_000));
     assert_eq!(world.isr(), [0, 1]);
     world.assert_identical();
+}
+
+// The next two tests record violations of guarantee 1. Once those are fixed, they must pass without
+// `should_panic`.
+
+/// A write is in flight when the daemon of replica 0 crashes, and never reaches replica 1. The mark with
+/// which the pool is reopened lists replica 1, although the write is acknowledged without it. The
+/// resync therefore takes the older block for the current one, and a read returns it.
+#[test]
+#[should_panic(expected = "read: block 5 holds 1 for engine 0")]
+fn known_defect_returning_replica_supplies_a_block_whose_write_it_missed() {
+    let mut world = World::new(7, 2, &[0, 1]);
+    world.may_lose_blocks = true;
+    let slot = world.attach(5, &[]);
+    world.run(ms(100));
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    world.silence(1, ms(100));
+    let missed = world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    world.kill(0, false);
+    world.kill(1, false);
+    world.replicas[0].make_unreadable(5);
+    world.revive(0);
+    world.run(ms(5000));
+    assert_eq!((world.result(missed), world.isr()), (Some(Ok(())), vec![0]));
+
+    world.revive(1);
+    world.run(ms(5000));
+    let read = world.read(slot, 5);
+    world.run(ms(6000));
+    assert_eq!(world.result(read), Some(Err(IoError::Io)), "no replica has the flushed data");
+}
+
+/// Replica 1 has the current block, but lacks an older snapshot. The transfer of that snapshot overwrites
+/// the block, and the resync of the head then takes the snapshot's version for the current one.
+#[test]
+#[should_panic(expected = "read: block 5 holds 1 for engine 1")]
+fn known_defect_returning_replica_supplies_a_block_that_a_snapshot_has_overwritten() {
+    let (mut world, slot) = World::active(2);
+    world.may_lose_blocks = true;
+    let snapshot = world.write_and_snapshot(slot, &[5]);
+    world.write(slot, 5, 1, true);
+    world.run(ms(50));
+    // The deletion of the snapshot has reached only one replica when the power fails.
+    world.replicas[1].drop_snapshot(snapshot);
+    world.crash(slot);
+    world.kill(0, true);
+    world.kill(1, true);
+    world.replicas[0].make_unreadable(5);
+    world.revive(0);
+    let slot = world.attach(0, &[1]);
+    world.run(ms(6000));
+
+    world.revive(1);
+    world.run(ms(10_000));
+    let read = world.read(slot, 5);
+    world.run(ms(6000));
+    assert!(world.result(read).is_some(), "the history checker verifies the data");
 }

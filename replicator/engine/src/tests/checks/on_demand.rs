@@ -26,7 +26,8 @@ fn comparison_covers_the_whole_regions_that_its_range_touches() {
         let (mut world, slot) = corrupt_everywhere(&[5, 300]);
         world.step(slot, Input::Compare { ticket: 1, bytes });
         world.run(ms(1000));
-        let result = world.slots[slot].compared.pop().unwrap().unwrap();
+        let mut result = world.slots[slot].compared.pop().unwrap().unwrap();
+        result.lost.sort_by_key(|run| run.offset);
         assert_eq!((result.bytes, result.lost), (regions * REGION, expected));
     }
 }
@@ -74,7 +75,7 @@ fn status_counts_repaired_blocks_and_the_lost_blocks_of_the_current_contents() {
     world.write(slot, 4, 6, true);
     world.run(ms(50));
     for replica in &mut world.replicas {
-        replica.rotten_in_snapshots.insert((snapshot, 4));
+        replica.rot_in(Some(snapshot), 4);
         replica.rot(5);
         replica.rot(6);
     }

@@ -15,9 +15,9 @@ fn disks() -> impl Iterator<Item = (Duration, bool)> {
 impl World {
     fn add_slow_bad_sector(&mut self, replica: usize, (delay, stalls_disk): (Duration, bool)) {
         let replica = &mut self.replicas[replica];
-        replica.unreadable.insert(BAD);
-        replica.slow_errors.delay = delay;
-        replica.slow_errors.stalls_disk = stalls_disk;
+        replica.make_unreadable(BAD);
+        replica.drive.error_delay = delay;
+        replica.drive.stalls_on_errors = stalls_disk;
     }
 
     /// Writes `block` each second, for `seconds`. No write may fail.
@@ -131,7 +131,7 @@ fn resync_overwrites_a_slow_bad_sector_of_its_target() {
         world.add_slow_bad_sector(1, disk);
         world.revive(1);
         world.keep_writing(slot, 300, 70);
-        assert_eq!((world.isr(), world.replicas[1].unreadable.len()), (vec![0, 1], 0), "{disk:?}");
+        assert_eq!((world.isr(), world.replicas[1].is_intact()), (vec![0, 1], true), "{disk:?}");
         world.assert_identical();
     }
 }
@@ -146,7 +146,8 @@ fn read_waits_for_a_returning_replica_that_has_the_block() {
         world.add_slow_bad_sector(0, disk);
         let read = world.read(slot, BAD);
         world.revive(1);
-        world.run(ms(60_000));
+        // The read, the resync's hash and the store's isolated read each meet the sector.
+        world.run(ms(80_000));
         assert_eq!((world.result(read), world.isr()), (Some(Ok(())), vec![0, 1]), "{disk:?}");
     }
 }
@@ -159,7 +160,7 @@ fn read_fails_without_failing_the_engine_if_the_resync_takes_too_long() {
     world.kill(1, true);
     world.write(slot, BAD + 100, 1, true);
     world.run(ms(3000));
-    world.replicas[0].unreadable.insert(BAD);
+    world.replicas[0].make_unreadable(BAD);
     world.add_slow_bad_sector(1, (DELAYS[2], false));
     world.revive(1);
     world.run(ms(2000));

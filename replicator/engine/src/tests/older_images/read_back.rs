@@ -3,7 +3,7 @@
 use super::*;
 
 /// Whether the engine serves a read after `image` has replaced its only replica.
-fn accepts(world: &mut World, slot: usize, image: Replica) -> bool {
+fn accepts(world: &mut World, slot: usize, image: Image) -> bool {
     world.restore(0, image);
     world.run(WRITE);
     let read = world.read(slot, 9);
@@ -28,7 +28,7 @@ fn partly_overwritten_write_does_not_make_a_replica_an_older_image() {
         let (mut world, slot, _) = after(&[0], overwrite);
         world.write(slot, block, 1, true);
         world.run(WRITE);
-        let current = world.replicas[0].clone();
+        let current = world.replicas[0].image();
         assert!(accepts(&mut world, slot, current), "{block}");
     }
 }
@@ -36,7 +36,7 @@ fn partly_overwritten_write_does_not_make_a_replica_an_older_image() {
 #[test]
 fn replica_that_has_not_rebooted_must_have_the_unflushed_writes() {
     let (mut world, slot, _) = after(&[0], overwrite);
-    let image = world.replicas[0].clone();
+    let image = world.replicas[0].image();
     world.write(slot, 20, 1, false);
     world.run(WRITE);
     assert!(!accepts(&mut world, slot, image));
@@ -45,7 +45,7 @@ fn replica_that_has_not_rebooted_must_have_the_unflushed_writes() {
 #[test]
 fn flushed_write_is_remembered_through_a_reboot() {
     let (mut world, slot, mut image) = after(&[0], overwrite);
-    let mut rebooted = world.replicas[0].clone();
+    let mut rebooted = world.replicas[0].image();
     rebooted.boot += 1;
     assert!(accepts(&mut world, slot, rebooted));
     image.boot += 2;

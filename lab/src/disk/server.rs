@@ -4,7 +4,7 @@ use super::model::Disk;
 use crate::clock;
 use anyhow::{Context as _, Result, bail};
 use frontend::{BlockDevice, Frontend as _, Fuse, Status};
-use hostio::{Fd, Ring as _, Uring, Waker};
+use hostio::{Fd, Uring, Waker};
 use std::fs::{self, OpenOptions};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::{UnixListener, UnixStream};

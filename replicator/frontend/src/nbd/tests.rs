@@ -4,6 +4,7 @@
 
 use super::*;
 use crate::owner_of;
+use hostio::Uring;
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;

@@ -71,7 +71,7 @@ impl Service {
             self.started = true;
             sessions.start(pool);
             self.merges.start(pool);
-            self.opening_marks = OpeningMarks::of(pool.state());
+            self.opening_marks = OpeningMarks::of(pool);
         }
         match input {
             Input::Open { session, .. } if self.shutdown.has_begun() => {
@@ -236,7 +236,10 @@ impl Service {
                 let mark = self.opening_marks.get(replica.attrs().replica);
                 sessions.reply(pool, caller, Reply::Mark(mark), out);
             }
-            Request::Seal => sessions.seal(pool, caller, out),
+            Request::Seal => {
+                self.opening_marks.sealed(replica.attrs().replica, caller.epoch);
+                sessions.seal(pool, caller, out);
+            }
             Request::Ping { lease } => {
                 sessions.set_lease(caller, lease);
                 let available = pool.space().available(pool.state(), caller.replica);

@@ -66,15 +66,10 @@ fn copy_that_may_be_outdated_is_neither_served_nor_overwritten() {
     world.assert_identical();
 }
 
-// The next two tests record violations of guarantee 1. Once those are fixed, they must pass without
-// `should_panic`.
-
 /// A write is in flight when the daemon of replica 0 crashes, and never reaches replica 1. The mark with
-/// which the pool is reopened lists replica 1, although the write is acknowledged without it. The
-/// resync therefore takes the older block for the current one, and a read returns it.
+/// which the pool is reopened lists replica 1, although the write is acknowledged without it.
 #[test]
-#[should_panic(expected = "read: block 5 holds 1 for engine 0")]
-fn known_defect_returning_replica_supplies_a_block_whose_write_it_missed() {
+fn returning_replica_does_not_supply_a_block_whose_write_it_missed() {
     let mut world = World::new(7, 2, &[0, 1]);
     world.may_lose_blocks = true;
     let slot = world.attach(5, &[]);
@@ -99,7 +94,8 @@ fn known_defect_returning_replica_supplies_a_block_whose_write_it_missed() {
 }
 
 /// Replica 1 has the current block, but lacks an older snapshot. The transfer of that snapshot overwrites
-/// the block, and the resync of the head then takes the snapshot's version for the current one.
+/// the block, and the resync of the head then takes the snapshot's version for the current one. That violates
+/// guarantee 1 (docs/reliability.md). Once it is fixed, the test must pass without `should_panic`.
 #[test]
 #[should_panic(expected = "read: block 5 holds 1 for engine 1")]
 fn known_defect_returning_replica_supplies_a_block_that_a_snapshot_has_overwritten() {

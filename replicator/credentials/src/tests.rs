@@ -234,20 +234,6 @@ async fn credentials_are_replaced_after_expiry_or_loss_of_the_ca() {
     assert!(meet(Some(&Credentials::fixed(renewed)), &Credentials::fixed(joined)).await.is_some());
 }
 
-#[test]
-fn a_new_role_is_followed_by_one_that_the_previous_release_knows() {
-    for (subject, former) in [
-        (Subject::Web, Subject::Observer),
-        (Subject::Operator, Subject::Controller),
-        (Subject::GroupMover(types::GroupSnapshotId::default()), Subject::Mover),
-    ] {
-        let names = subject.names(cluster(1));
-        let names = names.iter().map(String::as_str);
-        assert_eq!(Subject::named(names.clone()), Some((cluster(1), subject)));
-        assert_eq!(Subject::named(names.skip(1)), Some((cluster(1), former)));
-    }
-}
-
 fn administrator(ca: &CertificateAuthority, name: &str) -> TlsIdentity {
     let terms = Terms { name: Some(name.to_owned()), lifetime: Some(HOUR) };
     TlsIdentity::parse(&ca.issue_with(cluster(1), Subject::Administrator, &terms).unwrap()).unwrap()

@@ -26,12 +26,14 @@ const WEEK: Duration = Duration::from_secs(7 * 86_400);
 impl World {
     /// The versions that a starting daemon supports (R33). In half of the clusters, each start installs
     /// the previous release or this one at random, until a leader proposes to finalize the upgrade.
+    /// If the faults need the newest version, every start installs this release.
     fn installed_release(&mut self) -> Versions {
         let old = Versions {
             newest: ClusterVersion(Versions::SUPPORTED.newest.0 - 1),
             ..Versions::SUPPORTED
         };
-        let upgraded = self.cluster.as_bytes()[15].is_multiple_of(2) && !self.rng.one_in(3);
+        let is_upgrading = self.cluster.as_bytes()[15].is_multiple_of(2);
+        let upgraded = self.plan.needs_newest_version() || is_upgrading && !self.rng.one_in(3);
         let newest =
             ClusterVersion(old.newest.0 + u32::from(upgraded || self.checks.metadata.finalized));
         Versions { newest, ..old }

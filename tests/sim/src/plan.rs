@@ -383,6 +383,12 @@ impl Plan {
         self.add(Vec::new());
     }
 
+    /// Whether its main faults are survived only from cluster version 4 on (R32, R37).
+    pub(crate) fn needs_newest_version(&self) -> bool {
+        let rollback = Kind::Accident(Accident::RollBackAllLogs);
+        self.theme == Theme::BadSectors || self.faults.iter().any(|fault| fault.kind == rollback)
+    }
+
     /// Adds faults before the run starts.
     pub(crate) fn add(&mut self, faults: Vec<Fault>) {
         self.faults.extend(faults);

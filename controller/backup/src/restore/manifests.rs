@@ -66,7 +66,8 @@ fn set_request(spec: &mut PersistentVolumeClaimSpec, bytes: u64) {
 
 /// A new claim like the one of which `backup` was taken.
 pub fn from_backup(request: &RestoreSpec, backup: &Manifest) -> PersistentVolumeClaim {
-    let recorded = serde_json::from_value(backup.persistent_volume["spec"].clone()).ok();
+    let volume = serde_json::from_value::<PersistentVolume>(backup.persistent_volume.clone()).ok();
+    let recorded = volume.and_then(|volume| volume.spec);
     let mut spec = recorded.as_ref().map(shared_fields).unwrap_or_default();
     if spec.access_modes.is_none() {
         spec.access_modes = Some(vec!["ReadWriteOnce".into()]);

@@ -57,8 +57,8 @@ const OPERATOR: &[&str] = &[
     "RevertVolume",
     "SetPoolMode",
 ];
-/// Additional calls for a member, besides the Peer service. It may add only itself, and finalize only a new cluster.
-const MEMBER: &[&str] = &["AddNode", "FinalizeUpgrade", "SyncCatalog"];
+/// Additional calls for a member, besides the Peer service. It may add only itself.
+const MEMBER: &[&str] = &["AddNode", "SyncCatalog"];
 /// Additional calls for a node at its own daemon.
 const OWN_DAEMON: &[&str] = &[
     "AttachShare",
@@ -160,7 +160,8 @@ mod tests {
             ("xxxxxxxx---", "Control", "ListVolumes GetAttachment GetSnapshot ListSnapshots"),
             ("xxxxxxxx---", "Snapshots", "GetGroupSnapshot"),
             ("xxxxxxxx--x", "Control", "GetVolume"),
-            ("xxx--------", "Control", "AddNode FinalizeUpgrade"),
+            ("xxx--------", "Control", "AddNode"),
+            ("--x--------", "Control", "FinalizeUpgrade"),
             ("xxx--------", "Salvage", "SyncCatalog"),
             ("x-x--------", "Control", "AttachVolume DetachVolume IsEmpty LiftLimits"),
             ("x-x--------", "Control", "ReportDeadMounts Report SyncFilesystems GetDiagnostics"),

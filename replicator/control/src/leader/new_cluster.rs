@@ -3,14 +3,15 @@
 
 use crate::node::Node;
 use core::time::Duration;
-use metadata::Lineage;
+use metadata::{Command, Lineage};
 use runtime::{Instant, sleep};
 use std::sync::Arc;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
-/// Does nothing unless the cluster's first event happens while this daemon runs.
+/// Does nothing unless the cluster's first event happens while this daemon runs, and it is or becomes the
+/// leader.
 pub(super) async fn finalize(node: Arc<Node>) {
     let started = Instant::now();
     let mut applied = node.meta.watch();
@@ -26,11 +27,12 @@ pub(super) async fn finalize(node: Arc<Node>) {
         if state.version >= newest || state.lineage != Lineage::default() {
             return;
         }
-        if let Some(Ok(leader)) =
-            node.meta.raft_status().leader.map(|id| node.peer(id, CALL_TIMEOUT))
-            && let Err(error) = leader.finalize_upgrade(newest.0, false).await
-        {
-            tracing::debug!(%error, "cannot raise the version of the new cluster yet");
+        // A node has no right to finalize an upgrade, so it cannot ask another one.
+        if node.meta.raft_status().leader == Some(node.config.node) {
+            let finalize = Command::FinalizeUpgrade { version: newest };
+            if let Err(error) = node.proposer.decide(finalize, COMMAND_TIMEOUT).await {
+                tracing::debug!(%error, "cannot raise the version of the new cluster yet");
+            }
         }
         sleep(RETRY_BACKOFF).await;
     }

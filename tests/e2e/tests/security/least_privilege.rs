@@ -112,7 +112,7 @@ fn a_proposal_needs_an_administrators_mandate(lab: &TestLab, volume: &Volume) {
         valid.propose(delete_orphan).await?;
         let delete = Command::DeleteVolume { volume, only_if_incomplete: false };
         assert_denied(valid.propose(metadata::encode(&delete)?).await, "act for an administrator");
-        assert_denied(node.finalize_upgrade(u32::MAX, true).await, "may not finalize");
+        assert_denied(node.finalize_upgrade(u32::MAX, true).await, "may not call");
         let claim = Command::RecordAction { volume: None, message: "ada did it".into() };
         node.propose(metadata::encode(&claim)?).await?;
         Ok(())

@@ -113,7 +113,10 @@ fn target_takes_the_epoch_of_its_engine() {
 fn source_reports_a_flush_only_if_its_engine_closed_cleanly() {
     for clean in [false, true] {
         let source = attachment("HandingOver").after(Event::EngineStopped { clean });
-        assert_eq!(source.map(|it| it.route(AWAY)), Some(Route::Forward { flushed: clean }));
+        assert_eq!(
+            source.map(|source| source.route(AWAY)),
+            Some(Route::Forward { flushed: clean })
+        );
     }
 }
 

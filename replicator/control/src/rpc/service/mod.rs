@@ -351,7 +351,7 @@ impl Control for ControlService {
         request: Request<FinalizeUpgradeRequest>,
     ) -> Answer<FinalizeUpgradeResponse> {
         audit::Entry::of(&request).skip_if(request.get_ref().dry_run);
-        self.finalize(&Caller::of(&request)?, request.into_inner()).await?;
+        self.finalize(request.into_inner()).await?;
         Ok(Response::new(FinalizeUpgradeResponse {}))
     }
 

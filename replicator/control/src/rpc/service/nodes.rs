@@ -119,7 +119,8 @@ impl ControlService {
         };
         match caller.node() {
             Some(own) if own == id => caller.check_node_name(&name)?,
-            _ => check_administrator(caller, "add another node")?,
+            Some(_) => return Err(denied(format!("{caller} may not add another node"))),
+            None => {}
         }
         let control_address = address.to_string();
         let add = Command::AddNode { node: id, name, control_address };
@@ -221,14 +222,9 @@ impl ControlService {
 
     pub(super) async fn finalize(
         &self,
-        caller: &Caller,
         request: api::FinalizeUpgradeRequest,
     ) -> Result<(), Status> {
         let mut state = (*self.leader_state().await?).clone();
-        // Each node of a new cluster asks for its newest version, and all but the first come too late.
-        if request.version > state.version.0 {
-            check_administrator(caller, "finalize an upgrade")?;
-        }
         if let Some(node) = state.nodes.keys().find(|node| self.0.heartbeats.has_diverged(**node)) {
             return Err(Status::failed_precondition(format!(
                 "the metadata of node {node} differ from the leader's; see `holdfast status`"
@@ -297,14 +293,6 @@ impl ControlService {
             .propose(Command::RecordAction { volume, message }, COMMAND_TIMEOUT)
             .await?;
         Ok(())
-    }
-}
-
-/// Refuses a node, in the calls that both nodes and administrators may make.
-fn check_administrator(caller: &Caller, what: &str) -> Result<(), Status> {
-    match caller.node() {
-        None => Ok(()),
-        Some(_) => Err(denied(format!("{caller} may not {what}"))),
     }
 }
 

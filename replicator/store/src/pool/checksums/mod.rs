@@ -80,7 +80,7 @@ pub(super) struct Batch {
     pub(super) next: Option<u32>,
 }
 
-/// An encoded page, and the pool offsets of its copies in the order in which they must be written.
+/// An encoded page, and the pool offsets to which it must be written, in that order.
 #[derive(Debug)]
 pub(super) struct PageVersion {
     pub(super) data: Buf,

@@ -164,6 +164,7 @@ impl Link {
             Request::SyncPoint { .. }
             | Request::PrepareSnapshot
             | Request::OpeningMark
+            | Request::AnnounceTransfer { .. }
             | Request::Snapshots
             | Request::MarkIntent { .. }
             | Request::Changed { .. }

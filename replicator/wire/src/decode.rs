@@ -335,7 +335,7 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
         kind::CHANGED | kind::DIFFERENCES | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
-        kind::REPAIR_CHECKSUM => ("16", |len| len == SNAPSHOT_LEN),
+        kind::REPAIR_CHECKSUM | kind::ANNOUNCE_TRANSFER => ("16", |len| len == SNAPSHOT_LEN),
         kind::REPAIR => ("4112", |len| len == types::BLOCK as usize + SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
         kind::SNAPSHOT | kind::REVERT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
@@ -365,7 +365,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
     match fields.kind {
         kind::HELLO => decode_hello(fields, payload.as_slice()).map(Frame::Hello),
         kind::PROBE => Ok(Frame::Probe(NodeId(fields.a))),
-        kind::SEAL..=kind::OPENING_MARK => {
+        kind::SEAL..=kind::ANNOUNCE_TRANSFER => {
             if fields.seq == 0 {
                 return Err(refuse(fields, "seq", 0, "1 or more"));
             }
@@ -374,7 +374,7 @@ fn decode(fields: &Fields, payload: Buf) -> Result<Frame, DecodeError> {
         kind::SEALED..=kind::MARK => {
             Ok(Frame::Reply { seq: fields.seq, reply: decode_reply(fields, payload)? })
         }
-        other => Err(refuse(fields, "kind", u64::from(other), "1 to 32, 64 to 74, 128")),
+        other => Err(refuse(fields, "kind", u64::from(other), "1 to 33, 64 to 74, 128")),
     }
 }
 
@@ -426,6 +426,7 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
         kind::MARK_ISR => Request::MarkIsr(isr_mark(&payload)),
         kind::OPENING_MARK => Request::OpeningMark,
+        kind::ANNOUNCE_TRANSFER => Request::AnnounceTransfer { snapshot: snapshot(&payload) },
         kind::PING => {
             Request::Ping { lease: types::LEASE.saturating_sub(Duration::from_millis(fields.a)) }
         }

@@ -81,6 +81,7 @@ pub(crate) mod kind {
     pub const DIFFERENCES: u8 = 30;
     pub const PREPARE_SNAPSHOT: u8 = 31;
     pub const OPENING_MARK: u8 = 32;
+    pub const ANNOUNCE_TRANSFER: u8 = 33;
     pub const SEALED: u8 = 64;
     pub const DONE: u8 = 65;
     pub const DATA: u8 = 66;
@@ -305,6 +306,10 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             (Fields { kind: kind::MARK_ISR, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
         Request::OpeningMark => (Fields { kind: kind::OPENING_MARK, ..none }, None),
+        Request::AnnounceTransfer { snapshot } => (
+            Fields { kind: kind::ANNOUNCE_TRANSFER, ..none },
+            Some(Buf::copy_of(snapshot.as_bytes())),
+        ),
         Request::PrepareSnapshot => (Fields { kind: kind::PREPARE_SNAPSHOT, ..none }, None),
         Request::Ping { lease } => {
             // Release 0.4.0 sends 0.

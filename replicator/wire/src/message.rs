@@ -97,6 +97,10 @@ pub enum Request {
     /// not been written since, so each replica in that mark has its flushed content (R37). It needs
     /// [`SealInfo::opening_mark`].
     OpeningMark,
+    /// Announces that a former member's content is about to be made equal to `snapshot`. If that is older than
+    /// the opening of the pool, the member's blocks may go back in time, and the opening mark is forgotten.
+    /// It needs [`SealInfo::opening_mark`].
+    AnnounceTransfer { snapshot: SnapshotId },
     /// Never waits for the disk. Its reply renews the lease (R8).
     Ping {
         /// The length of the leases that this reply and the session's later ones grant: whole milliseconds,

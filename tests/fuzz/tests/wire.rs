@@ -51,6 +51,7 @@ fn frames() -> Vec<Frame> {
         Request::Unverified { first: 7 },
         Request::PrepareSnapshot,
         Request::OpeningMark,
+        Request::AnnounceTransfer { snapshot: types::SnapshotId::from_bytes([7; 16]) },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },

@@ -53,10 +53,10 @@ fn random_fault(world: &mut World, faults: Faults) {
         }
         4 | 5 => {
             let power = faults.power && world.rng.chance(50);
-            undo_undetectable_rot(&mut world.replicas[replica]);
+            turn_hidden_rot_into_bad_sectors(&mut world.replicas[replica]);
             world.kill(replica, power);
             // The restarted store may trust fewer checksums than its predecessor expected.
-            undo_undetectable_rot(&mut world.replicas[replica]);
+            turn_hidden_rot_into_bad_sectors(&mut world.replicas[replica]);
             if world.rng.chance(50) {
                 world.revive(replica);
             }
@@ -149,14 +149,11 @@ fn rot(world: &mut World) {
 }
 
 /// A crash takes the checksums of recently written regions, so a flipped bit there could be served, or be
-/// taken for a write that has not arrived. Those are known gaps (decisions 92 and 40), so the flip is undone.
-///
-/// Making the block unreadable instead would test more, but meets the known defects in
-/// `checks/last_copy.rs`.
-fn undo_undetectable_rot(replica: &mut Host) {
+/// taken for a write that has not arrived. Those are known gaps (decisions 92 and 40), so the disk reports it.
+fn turn_hidden_rot_into_bad_sectors(replica: &mut Host) {
     for block in HOT {
         if replica.could_hide_rot(block) {
-            replica.undo_rot(block);
+            replica.turn_rot_into_bad_sector(block);
         }
     }
 }

@@ -236,6 +236,10 @@ impl Service {
                 let mark = self.opening_marks.get(replica.attrs().replica);
                 sessions.reply(pool, caller, Reply::Mark(mark), out);
             }
+            Request::AnnounceTransfer { snapshot } => {
+                self.opening_marks.transfer_begins(replica.attrs().replica, snapshot);
+                sessions.reply(pool, caller, Reply::Done, out);
+            }
             Request::Seal => {
                 self.opening_marks.sealed(replica.attrs().replica, caller.epoch);
                 sessions.seal(pool, caller, out);

@@ -4,20 +4,24 @@
 //! can tell whether another replica's copy is current. But every write gives its blocks a checksum, so that
 //! block has not been written since the pool was opened. The replicas that were in sync at that time have it.
 //!
-//! That does not hold for writes that only this replica had at the crash, if their device lives on. They may be
-//! acknowledged or flushed later, once the other replicas have left the ISR. The mark is then not kept.
+//! The mark is forgotten when either half of that argument may no longer hold:
+//!
+//! - *This replica's block is as it was at the crash, and the others had it.* Not after a revert or the marker of a
+//!   lost block. Nor if the device lives on, because a write that only this replica had may be flushed later.
+//! - *The others still have it.* Not once a resync has taken one of them back to an older snapshot.
 
 use std::collections::BTreeMap;
 
-use types::{Epoch, IsrMark, ReplicaId};
+use types::{Epoch, IsrMark, ReplicaId, SnapshotId};
 
 use crate::pool::Pool;
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Opening {
     mark: IsrMark,
     /// The epoch that the replica had sealed.
     sealed: Epoch,
+    snapshots: Vec<SnapshotId>,
 }
 
 #[derive(Debug, Default)]
@@ -33,7 +37,11 @@ impl OpeningMarks {
             // Without a reboot, a device can be resumed with its unreplicated writes (R28).
             let may_be_resumed = attrs.isr.write_back && attrs.in_use == Some(pool.boot());
             if was_in_sync && !may_be_resumed {
-                marks.insert(attrs.replica, Opening { mark: attrs.isr, sealed: attrs.sealed });
+                let snapshots = replica.snapshots().iter().map(|held| held.snapshot).collect();
+                marks.insert(
+                    attrs.replica,
+                    Opening { mark: attrs.isr, sealed: attrs.sealed, snapshots },
+                );
             }
         }
         Self(marks)
@@ -48,6 +56,14 @@ impl OpeningMarks {
     /// and so have its writes in flight.
     pub(super) fn sealed(&mut self, replica: ReplicaId, epoch: Epoch) {
         if self.0.get(&replica).is_some_and(|opening| opening.sealed == epoch) {
+            self.forget(replica);
+        }
+    }
+
+    /// Called before a former member is overwritten with `snapshot` of `replica`. A later snapshot shares every
+    /// block without a checksum with the head, and so takes none of them back in time.
+    pub(super) fn transfer_begins(&mut self, replica: ReplicaId, snapshot: SnapshotId) {
+        if self.0.get(&replica).is_some_and(|opening| opening.snapshots.contains(&snapshot)) {
             self.forget(replica);
         }
     }

@@ -262,6 +262,7 @@ fn checks_and_repairs_decode() {
         Request::Differences { snapshot: None, base: snapshot, first: 9 },
         Request::PrepareSnapshot,
         Request::OpeningMark,
+        Request::AnnounceTransfer { snapshot: SnapshotId::from_bytes([7; 16]) },
     ];
     let digest = Digest { crc: 5, hash: u64::MAX - 1 };
     let blocks = vec![

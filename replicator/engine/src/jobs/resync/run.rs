@@ -11,8 +11,9 @@
 //!
 //! To transfer a snapshot, the resync makes the target's head equal to the snapshot and then has
 //! the target take a snapshot itself. Data that snapshots share on the source is thus shared on the
-//! target too. The target's head may go back in time meanwhile. That is harmless, because the
-//! target is never read, and the regions get write-intent records like for any other write.
+//! target too. The target's head may go back in time meanwhile. The target is never read, and the regions
+//! get write-intent records like for any other write. The sources are told, because they must then not
+//! take the target's blocks for current ones (R37).
 //!
 //! Each pass leaves a [`Baseline`] for the next, so that a large volume is looked at only once, however
 //! many snapshots it has. That includes a pass whose snapshot is deleted under it, and one of the head that
@@ -241,6 +242,7 @@ impl Run {
                 self.list_snapshots(core);
                 Next::Wait
             }
+            (Some(Request::AnnounceTransfer { .. }), Reply::Done) => Next::Wait,
             (Some(Request::Snapshots), Reply::Snapshots(held)) => {
                 self.snapshots_listed(core, answer.member, held)
             }
@@ -363,11 +365,24 @@ impl Run {
             let all = of_source.iter().map(|held| held.snapshot);
             self.rounds.transfer_begins(missing.snapshot, all, self.carried_over);
             core.set_outrun(self.pass.target, self.rounds.is_outrun());
+            self.announce_transfer(core, missing.snapshot);
             self.list(core);
             return Next::Wait;
         }
         self.turn_to_head(core);
         Next::Drain
+    }
+
+    /// The replies need not be awaited: each request precedes those of the transfer on its link.
+    fn announce_transfer(&self, core: &mut Core, snapshot: SnapshotId) {
+        if core.member(self.pass.target).spec.is_new {
+            return;
+        }
+        let sources = core.which(|m| m.is_source() && m.info.is_some_and(|info| info.opening_mark));
+        for member in sources.iter() {
+            let step = ResyncStep::Snapshots { run: self.pass.run };
+            self.send_to(core, member, step, Request::AnnounceTransfer { snapshot });
+        }
     }
 
     fn list(&mut self, core: &mut Core) {

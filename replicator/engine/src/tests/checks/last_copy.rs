@@ -93,12 +93,9 @@ fn returning_replica_does_not_supply_a_block_whose_write_it_missed() {
     assert_eq!(world.result(read), Some(Err(IoError::Io)), "no replica has the flushed data");
 }
 
-/// Replica 1 has the current block, but lacks an older snapshot. The transfer of that snapshot overwrites
-/// the block, and the resync of the head then takes the snapshot's version for the current one. That violates
-/// guarantee 1 (docs/reliability.md). Once it is fixed, the test must pass without `should_panic`.
+/// Replica 1 has the current block, but lacks an older snapshot, whose transfer overwrites that block.
 #[test]
-#[should_panic(expected = "read: block 5 holds 1 for engine 1")]
-fn known_defect_returning_replica_supplies_a_block_that_a_snapshot_has_overwritten() {
+fn returning_replica_does_not_supply_a_block_that_a_snapshot_has_overwritten() {
     let (mut world, slot) = World::active(2);
     world.may_lose_blocks = true;
     let snapshot = world.write_and_snapshot(slot, &[5]);
@@ -118,5 +115,17 @@ fn known_defect_returning_replica_supplies_a_block_that_a_snapshot_has_overwritt
     world.run(ms(10_000));
     let read = world.read(slot, 5);
     world.run(ms(6000));
-    assert!(world.result(read).is_some(), "the history checker verifies the data");
+    assert_eq!(world.result(read), Some(Err(IoError::Io)), "no replica has the flushed data");
+}
+
+#[test]
+fn returning_replica_supplies_a_block_although_it_has_missed_a_snapshot() {
+    let (mut world, flushed) = after_power_cut();
+    let slot = world.attach(0, &[1]);
+    world.run(ms(6000));
+    world.write_and_snapshot(slot, &[7]);
+    world.revive(1);
+    world.run(ms(10_000));
+    assert_eq!((world.isr(), world.all_lost()), (vec![0, 1], vec![]));
+    assert_eq!([0, 1].map(|at| world.replicas[at].value(5)), [flushed; 2]);
 }

@@ -140,8 +140,9 @@ impl Host {
         self.edit(version, block, with_flipped_bit);
     }
 
-    pub fn undo_rot(&mut self, block: u64) {
+    pub fn turn_rot_into_bad_sector(&mut self, block: u64) {
         self.edit(None, block, without_flipped_bit);
+        self.make_unreadable(block);
     }
 
     fn edit(&mut self, version: Option<SnapshotId>, block: u64, change: fn(&[u8]) -> Buf) {

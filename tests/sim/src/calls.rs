@@ -6,6 +6,7 @@
 
 mod state;
 
+pub(crate) use state::node_at;
 pub use state::{Calls, Origin, control_address};
 
 use crate::clock::{MS, Time, US};

@@ -329,7 +329,7 @@ impl World {
                 if self.engine(n, uuid).is_some_and(Engine::has_unreplicated_writes) {
                     self.counters.count(Counter::WriteBacks, 1);
                     self.checks.blocks[volume].unreplicated(epoch, id.0, block..block + count);
-                    if self.rng.one_in(16) {
+                    if self.rng.one_in(8) {
                         self.submit_extra(client, Some((block, count)));
                     }
                 } else {

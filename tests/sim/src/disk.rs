@@ -94,6 +94,14 @@ impl SimDisk {
         self.submitted
     }
 
+    /// Whether a write that starts before the byte offset `end` is in flight.
+    #[must_use]
+    pub fn is_writing_below(&self, end: u64) -> bool {
+        self.in_flight
+            .values()
+            .any(|op| matches!(op, DiskOp::Write { offset, .. } if *offset < end))
+    }
+
     /// An image of the disk's current contents, without its errors.
     #[must_use]
     pub fn image(&self) -> Self {

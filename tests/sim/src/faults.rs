@@ -4,7 +4,7 @@ mod damage;
 mod state;
 
 pub use damage::Damage;
-pub use state::Rotten;
+pub use state::{Rotten, WeakBlock};
 
 use crate::clock::{MS, SEC, Time};
 use crate::counters::Counter;

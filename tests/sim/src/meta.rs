@@ -23,6 +23,7 @@ use policy::authorization::{Denial, denial};
 use state::Expected;
 use std::sync::Arc;
 use tokio::sync::oneshot;
+use types::{Epoch, VolumeId};
 
 impl World {
     /// The applied state of node `n`, if its daemon runs.
@@ -144,14 +145,13 @@ impl World {
         meta.member.driver_mut().set_election_ticks(ticks);
         meta.member.driver_mut().set_time(unix_ms);
         for request in requests {
-            let bytes = match &request {
-                Request::Propose(command, _) => {
-                    metadata::encode(&(unix_ms, command)).unwrap_or_default()
-                }
-                _ => Vec::new(),
-            };
+            let mut expected = Expected { floor, bytes: Vec::new(), is_superseded: false };
+            if let Request::Propose(command, _) = &request {
+                expected.bytes = metadata::encode(&(unix_ms, command)).unwrap_or_default();
+                expected.is_superseded = is_superseded(meta.state(), command);
+            }
             if let Some(ticket) = meta.member.take(request)? {
-                meta.expected.insert(ticket, Expected { floor, bytes });
+                meta.expected.insert(ticket, expected);
             }
         }
         meta.member.flush()
@@ -159,8 +159,11 @@ impl World {
 
     fn observe_proposal(&mut self, n: usize, command: &Command) {
         self.note(|| format!("node {} proposes {command:?}", n + 1));
-        if self.rng.one_in(15) {
-            self.repeat_later(n, command);
+        if changed_isr(command).is_some() {
+            // They are rare, and most dangerous once another engine has the volume (R1).
+            self.repeat_later(n, command, Duration::from_secs(60));
+        } else if self.rng.one_in(15) {
+            self.repeat_later(n, command, Duration::from_secs(6));
         }
         match command {
             Command::FinalizeUpgrade { .. } => {
@@ -186,7 +189,7 @@ impl World {
 
     /// Lets a forwarded proposal reach node `n` a second time, as a delayed attempt does after its
     /// caller has retried on a new connection.
-    fn repeat_later(&mut self, n: usize, command: &Command) {
+    fn repeat_later(&mut self, n: usize, command: &Command, within: Duration) {
         let Some(state) = self.state(n) else { return };
         if matches!(
             denial(&state, self.nodes[n].id, command),
@@ -196,7 +199,7 @@ impl World {
         }
         let sent_in = generation::of(self.nodes[n].raft.term());
         let request = Request::Propose(Box::new(command.clone()), oneshot::channel().0);
-        let delay = Duration::from_millis(self.rng.below(6_000));
+        let delay = Duration::from_millis(self.rng.below(within.as_millis() as u64));
         self.spawn_on(n, async move { runtime::sleep(delay).await }, move |world, ()| {
             // The server refuses calls from another generation.
             if generation::of(world.nodes[n].raft.term()) == sent_in {
@@ -251,8 +254,11 @@ impl World {
             return;
         };
         let expected = self.meta_mut(n).and_then(|meta| meta.expected.remove(ticket));
-        let Some(Expected { floor, bytes }) = expected else { return };
+        let Some(Expected { floor, bytes, is_superseded }) = expected else { return };
         match output {
+            Output::Proposed { result: Ok((index, Ok(_))), .. } if is_superseded => self.violation(
+                format!("metadata: the command at {index} changes an ISR for a superseded epoch"),
+            ),
             Output::Proposed { result: Ok((index, _)), .. } => {
                 let log = &self.nodes[n].raft;
                 if let Some(text) = self.checks.metadata.command_done(*index, floor, &bytes, log) {
@@ -266,4 +272,20 @@ impl World {
             _ => {}
         }
     }
+}
+
+/// The volume whose ISR an engine changes with `command`, and that engine's epoch.
+fn changed_isr(command: &Command) -> Option<(VolumeId, Epoch)> {
+    match command {
+        Command::ShrinkIsr { volume, epoch, .. } | Command::GrowIsr { volume, epoch, .. } => {
+            Some((*volume, *epoch))
+        }
+        _ => None,
+    }
+}
+
+/// Whether `command` changes an ISR for an epoch that `state` has left behind.
+fn is_superseded(state: &State, command: &Command) -> bool {
+    let Some((volume, epoch)) = changed_isr(command) else { return false };
+    state.volumes.get(&volume).is_some_and(|record| record.epoch > epoch)
 }

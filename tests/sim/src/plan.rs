@@ -434,6 +434,12 @@ impl Plan {
                 let when = Some((Trigger::Fenced, rng.below(80) * MS));
                 let cut = rng.between(500, if again { 2_000 } else { 5_000 }) * MS;
                 faults.push(Fault { target, when, ..fault(kind, cut) });
+                if rng.chance(50) {
+                    // It misses that its sessions were closed, and opens new ones (R3).
+                    for b in 0..nodes {
+                        faults.push(Fault { target, when, ..fault(Kind::Break { a: b, b }, MS) });
+                    }
+                }
                 if again {
                     let when = Some((Trigger::Activated, rng.below(1_500) * MS));
                     let freeze = fault(Kind::Freeze { node }, rng.between(3_000, 6_000) * MS);

@@ -6,6 +6,7 @@ mod state;
 
 pub(crate) use state::{SocketId, Sockets, Waiter};
 
+use crate::calls::node_at;
 use crate::net::{ConnId, Item};
 use crate::world::World;
 use hostio::Fd;
@@ -17,14 +18,6 @@ const EPIPE: i32 = 32;
 const ENETUNREACH: i32 = 101;
 const ECONNRESET: i32 = 104;
 const ECANCELED: i32 = 125;
-
-/// The index of the node that has `address`. Node id `n` has 10.0.0.n.
-fn node_at(address: SocketAddr) -> Option<usize> {
-    match address {
-        SocketAddr::V4(address) => (address.ip().octets()[3] as usize).checked_sub(1),
-        SocketAddr::V6(_) => None,
-    }
-}
 
 impl World {
     fn socket_id(&mut self, n: usize, fd: &Fd) -> Option<SocketId> {

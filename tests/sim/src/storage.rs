@@ -92,18 +92,22 @@ impl World {
         boot: BootId,
     ) -> Result<Box<Store>, OpenError> {
         self.check_identity(at, pool);
-        let options = OpenOptions {
+        let options = self.open_options(at, pool, boot);
+        let store = store::open(&mut self.drive_mut(at).disk, &options)?;
+        self.drive(at).boot_file.store(pool, boot);
+        self.note(|| format!("{at} is opened, boot {boot}"));
+        Ok(Box::new(store))
+    }
+
+    pub(crate) fn open_options(&self, at: DiskId, pool: PoolId, boot: BootId) -> OpenOptions {
+        OpenOptions {
             cluster: self.cluster,
             expected_pool: Some(pool),
             boot,
             preallocated: at.is_preallocated(),
             // The caches of the first node hold only one or two pages.
             checksum_cache: if at.node == 0 { 12 << 10 } else { store::DEFAULT_CHECKSUM_CACHE },
-        };
-        let store = store::open(&mut self.drive_mut(at).disk, &options)?;
-        self.drive(at).boot_file.store(pool, boot);
-        self.note(|| format!("{at} is opened, boot {boot}"));
-        Ok(Box::new(store))
+        }
     }
 
     /// A daemon that knows of replicas in its only pool must open no other (R11).

@@ -107,7 +107,6 @@ impl World {
             }
             self.carry_out(id, action);
         }
-        self.weak_block = None;
         if let Some(thread) = self.thread_mut(id) {
             thread.code.ring().actions = actions;
         }

@@ -50,7 +50,7 @@ pub struct World {
     /// All bit rot ever injected.
     pub(crate) corrupted: Vec<crate::faults::Rotten>,
     /// A read of this offset fails during the current turn of a data thread.
-    pub(crate) weak_block: Option<(DiskId, u64)>,
+    pub(crate) weak_block: Option<crate::faults::WeakBlock>,
     /// The client of each in-flight request.
     pub(crate) ios: std::collections::BTreeMap<types::IoId, usize>,
     pub(crate) next_io: u64,

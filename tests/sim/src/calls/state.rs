@@ -20,8 +20,8 @@ pub fn control_address(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, n as u8 + 1], client::CONTROL_PORT))
 }
 
-fn node_at(endpoint: &Endpoint) -> Option<usize> {
-    let Endpoint::Tcp(address) = endpoint else { return None };
+/// The index of the node that has `address`.
+pub(crate) fn node_at(address: SocketAddr) -> Option<usize> {
     let IpAddr::V4(address) = address.ip() else { return None };
     usize::from(address.octets()[3]).checked_sub(1)
 }
@@ -152,7 +152,9 @@ impl Drop for Cancellation {
 impl Network for Interface {
     fn call(&self, to: &Endpoint, request: Request) -> BoxFuture<Response, StdError> {
         let (reply, response) = oneshot::channel();
-        if let Some(to) = node_at(to) {
+        if let Endpoint::Tcp(address) = to
+            && let Some(to) = node_at(*address)
+        {
             // This fails only at the end of a run.
             let _ = self.outbox.send(Sent::Request { from: self.from, to, request, reply });
         }

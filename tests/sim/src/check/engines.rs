@@ -5,15 +5,16 @@ mod state;
 
 pub(crate) use state::Watched;
 
+use super::epochs;
 use crate::counters::Counter;
 use crate::node::index;
 use crate::plan::Trigger;
 use crate::threads::EngineFacts;
 use crate::world::World;
-use engine::{EngineConfig, Input, IsrChange, Output, SnapshotTaken};
+use engine::{EngineConfig, Input, IsrChange, LinkId, Output, SnapshotTaken};
 use state::Link;
-use types::{BLOCK, Epoch, REGION, ReplicaId, VolumeId};
-use wire::Request;
+use types::{BLOCK, Epoch, EraStamp, REGION, ReplicaId, VolumeId};
+use wire::{Reply, Request};
 
 impl World {
     pub(in crate::check) fn watched(&self, n: usize, volume: VolumeId) -> Option<&Watched> {
@@ -49,14 +50,9 @@ impl World {
     }
 
     pub(crate) fn watch_input(&mut self, n: usize, volume: VolumeId, input: &Input) {
-        let now = self.now;
         let Some(watched) = self.watched_mut(n, volume) else { return };
         match input {
-            Input::Reply { link, seq, reply } => {
-                let Some(Link { replica, heard, .. }) = watched.links.get_mut(link) else { return };
-                *heard = now;
-                watched.eras.answered(*link, *replica, *seq, reply);
-            }
+            Input::Reply { link, seq, reply } => self.watch_reply(n, volume, *link, *seq, reply),
             Input::Snapshot { ticket, snapshot, .. } => {
                 watched.snapshots.insert(*ticket, *snapshot);
             }
@@ -64,6 +60,29 @@ impl World {
                 watched.comparisons.insert(*ticket, bytes.clone());
             }
             _ => {}
+        }
+    }
+
+    fn watch_reply(&mut self, n: usize, volume: VolumeId, id: LinkId, seq: u64, reply: &Reply) {
+        let now = self.now;
+        if *reply == Reply::Done {
+            self.check_flush_order(n, volume, id, seq);
+        }
+        let Some(watched) = self.watched_mut(n, volume) else { return };
+        let Some(link) = watched.links.get_mut(&id) else { return };
+        if let Reply::Sealed(info) = reply
+            && let Some(text) = epochs::seal_violation(watched.epoch, info.epoch)
+        {
+            return self.violation(text);
+        }
+        link.heard = now;
+        watched.eras.answered(id, link.replica, seq, reply);
+        let Link { replica, node, .. } = *link;
+        if let Some(write) = watched.order.answered(id, seq)
+            && *reply == Reply::Done
+            && index(node) == n
+        {
+            self.check_write_survives(n, replica, &write);
         }
     }
 
@@ -77,7 +96,10 @@ impl World {
         let Some(watched) = self.watched_mut(n, volume) else { return };
         let epoch = watched.epoch;
         match output {
-            Output::Complete { .. } | Output::Unreplicated { .. } => {}
+            Output::Complete { .. } => {}
+            Output::Unreplicated { slot, bytes } => {
+                watched.order.set_unreplicated(*slot, bytes.clone());
+            }
             Output::Connect { link, hello, .. } => {
                 watched
                     .links
@@ -86,11 +108,14 @@ impl World {
             Output::Disconnect { link } => {
                 watched.links.remove(link);
                 watched.eras.closed(*link);
+                watched.order.closed(*link);
             }
             Output::Send { link, seq, request, background } => {
                 watched.eras.sent(*link, *seq, request, *background);
-                let Some(link) = watched.links.get(link).copied() else { return };
-                self.watch_request(n, volume, link, request, *background, facts);
+                if !background {
+                    watched.order.sent(*link, *seq, request);
+                }
+                self.watch_request(n, volume, *link, request, *background, facts);
             }
             report => {
                 self.note(|| format!("node {} epoch {epoch} of {volume}: {report:?}", n + 1));
@@ -103,21 +128,29 @@ impl World {
         &mut self,
         n: usize,
         volume: VolumeId,
-        link: Link,
+        id: LinkId,
         request: &Request,
         background: bool,
         facts: EngineFacts,
     ) {
-        let Some(epoch) = self.engine_epoch(n, volume) else { return };
+        let Some(watched) = self.watched(n, volume) else { return };
+        let Some(link) = watched.links.get(&id).copied() else { return };
+        let epoch = watched.epoch;
         let is_local = index(link.node) == n;
         match *request {
             // A resync may inspect single blocks of its target (R5).
             Request::Read { len, .. } if background && u64::from(len) == BLOCK => {}
-            Request::Read { offset, .. } => {
+            Request::Read { .. } if background => self.check_source(n, volume, epoch, link.replica),
+            Request::Read { offset, len } => {
                 self.check_source(n, volume, epoch, link.replica);
-                if is_local && !background && facts.has_unreplicated_writes {
+                self.check_read_order(n, volume, id, &(offset..offset + u64::from(len)));
+                if is_local && facts.has_unreplicated_writes {
                     self.weaken_block(n, link.replica, offset);
                 }
+            }
+            Request::Write { offset, era, .. } if !background => {
+                let region = (offset / REGION) as u32;
+                self.checks.last_writes.insert((volume, region), EraStamp { epoch, era });
             }
             Request::CloseEra { era } => {
                 self.check_era(n, volume, epoch, era);
@@ -152,7 +185,7 @@ impl World {
             {
                 self.watch_shrink(n, volume, epoch, remove);
             }
-            Output::Resynced { replica, .. } => self.watch_resynced(n, volume, *replica),
+            Output::Resynced { replica, .. } => self.watch_resynced(n, volume, epoch, *replica),
             Output::ReplicasDiffer { blocks } => self.check_scrub(volume, epoch, *blocks),
             Output::Compared { ticket, result: Some(result) } => {
                 self.check_scrub(volume, epoch, result.different);
@@ -185,10 +218,11 @@ impl World {
         }
     }
 
-    fn watch_resynced(&mut self, n: usize, volume: VolumeId, replica: ReplicaId) {
+    fn watch_resynced(&mut self, n: usize, volume: VolumeId, epoch: Epoch, replica: ReplicaId) {
         if self.watched(n, volume).is_some_and(|watched| !watched.eras.has_synced_copies(replica)) {
             return self.violation(format!("isr: {replica} is about to join without a flush"));
         }
+        self.check_inherited_intents(volume, epoch, replica);
         self.counters.count(Counter::Resyncs, 1);
         if self.client_at(n, volume).is_none() {
             self.counters.count(Counter::OfflineRebuilds, 1);

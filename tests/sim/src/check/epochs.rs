@@ -1,7 +1,8 @@
 //! Checks that two epochs never serve I/O at the same time (guarantee 3 of docs/rules.md).
 //!
 //! Checked: no read is answered in an epoch once a later one is active, and no write or flush is
-//! acknowledged that was submitted after a later epoch became active.
+//! acknowledged that was submitted after a later epoch became active. No replica admits an engine once
+//! it has sealed a later epoch (R3).
 //!
 //! Not checked: a write whose replies were in flight when the later epoch became active. It reached
 //! every in-sync replica before they were sealed, so a late acknowledgement is correct. `blocks`
@@ -30,4 +31,11 @@ pub fn violation(kind: RequestKind, epoch: Epoch, then: Epoch, now: Epoch) -> Op
         )),
         _ => None,
     }
+}
+
+/// Describes the violation, if a replica that has `sealed` an epoch must not admit an engine of `epoch`.
+#[must_use]
+pub fn seal_violation(epoch: Epoch, sealed: Epoch) -> Option<String> {
+    (sealed > epoch)
+        .then(|| format!("epochs: a replica admits epoch {epoch}, although it has sealed {sealed}"))
 }

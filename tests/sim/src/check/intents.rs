@@ -5,13 +5,16 @@
 //! record, on either replica, is newer than the stale replica's last closed era. (A resync starts
 //! from the lower last closed era of the two, but the source's can advance at any time.)
 //!
+//! Checked when a resync ends: its target has a record for each region that the in-sync replicas wrote in an
+//! earlier epoch, even if there was nothing to copy. It may later be the source for a third replica.
+//!
 //! Not checked: replicas whose daemon is not running or whose disk failed, and blocks with injected
 //! bit rot.
 
 use crate::node::index;
 use crate::world::World;
 use metadata::{ReplicaState, Volume};
-use types::{BLOCK, Epoch, EraStamp, NodeId, REGION, ReplicaId};
+use types::{BLOCK, Epoch, EraStamp, NodeId, REGION, ReplicaId, VolumeId};
 
 impl World {
     /// Called when node `n` has opened its pool.
@@ -50,6 +53,40 @@ impl World {
         }
     }
 
+    /// Called when the engine of `epoch` has resynced `target`.
+    pub(super) fn check_inherited_intents(
+        &mut self,
+        volume: VolumeId,
+        epoch: Epoch,
+        target: ReplicaId,
+    ) {
+        let members = self.checks.isr.members(volume, epoch);
+        let Some(node) = self.nodes.iter().find(|node| node.store_of(target).is_some()) else {
+            return;
+        };
+        let Some(info) = node.replicas().find(|info| info.replica == target) else { return };
+        let missing = (0..info.size.div_ceil(REGION) as u32).find(|region| {
+            // Records are also set ahead of writes, and a write may have reached no member.
+            let sent = self.checks.last_writes.get(&(volume, *region)).copied().unwrap_or_default();
+            let recorded = members.iter().map(|member| self.intent(*member, *region)).min();
+            sent.epoch < epoch
+                && sent > info.last_closed
+                && recorded >= Some(sent)
+                && self.intent((target, node.id), *region) < sent
+        });
+        if let Some(region) = missing {
+            self.violation(format!(
+                "intents: {target} is resynced, but has no record of the last write to region {region}"
+            ));
+        }
+    }
+
+    /// The stamp of a region's write-intent record, or the lowest one if that is unknown.
+    fn intent(&self, (replica, node): (ReplicaId, NodeId), region: u32) -> EraStamp {
+        let mut stores = self.nodes[index(node)].stores();
+        stores.find_map(|store| store.intent(replica, region)).unwrap_or_default()
+    }
+
     /// The first block that differs but that a resync would not compare.
     fn first_missed(
         &self,
@@ -63,12 +100,6 @@ impl World {
             .last_closed;
         // The era with which a clone starts does not count.
         let above = if closed.epoch == Epoch(0) { EraStamp::default() } else { closed };
-        let intent = |(replica, node): (ReplicaId, NodeId), region: u32| {
-            self.nodes[index(node)]
-                .stores()
-                .find_map(|store| store.intent(replica, region))
-                .unwrap_or_default()
-        };
         // Returns `None` for a block with bit rot, or one that cannot be inspected.
         let held = |(replica, node): (ReplicaId, NodeId), block: u32| {
             let buf = self.peek(replica, node, u64::from(block) * BLOCK)?;
@@ -77,7 +108,7 @@ impl World {
         };
         self.checks.blocks[volume].written().find(|block| {
             let region = (u64::from(*block) * BLOCK / REGION) as u32;
-            let compared = intent(source, region).max(intent(target, region)) > above;
+            let compared = self.intent(source, region).max(self.intent(target, region)) > above;
             let differs = || match (held(source, *block), held(target, *block)) {
                 (Some(here), Some(there)) => here != there,
                 _ => false,

@@ -8,6 +8,7 @@
 //! - An acknowledged command is at its index, above every command acknowledged before it was
 //!   proposed.
 //! - A read index is not below any command acknowledged before it was requested.
+//! - A change of the ISR is refused once its epoch is over.
 //! - At the end of the run, states with the same applied index are equal in all fields.
 //!
 //! A forced recovery starts a new history, so acknowledgements count only within a generation.

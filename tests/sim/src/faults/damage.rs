@@ -1,7 +1,7 @@
 //! Bad sectors and bit rot in the data of volumes and snapshots. Both stay until the block is written, on
 //! whichever replicas they hit, so a block can be lost for real.
 
-use super::Rotten;
+use super::{Rotten, WeakBlock};
 use crate::drive::DiskId;
 use crate::node::Node;
 use crate::plan::Theme;
@@ -100,7 +100,7 @@ impl World {
         true
     }
 
-    /// Sometimes lets a read fail once, which a local engine has just sent to `replica`. The engine then
+    /// Sometimes lets a read fail, which a local engine has just sent to `replica`. The engine then
     /// turns to a replica that may lack an acknowledged write (R28).
     pub(crate) fn weaken_block(&mut self, n: usize, replica: ReplicaId, offset: u64) {
         if self.healing || !self.rng.one_in(4) {
@@ -108,8 +108,18 @@ impl World {
         }
         self.weak_block = self.disks(n).find_map(|at| {
             let place = self.store(at)?.locate(replica, None, offset)??;
-            Some((at, place.offset))
+            // The store repeats a failed read once, block by block.
+            Some(WeakBlock { disk: at, offset: place.offset, failures: 2 })
         });
+    }
+
+    /// Whether the read that starts at `offset` of a disk meets the weak block, and so must fail.
+    pub(crate) fn meets_weak_block(&mut self, at: DiskId, offset: u64) -> bool {
+        let weak = self.weak_block.take_if(|weak| weak.disk == at && weak.offset == offset);
+        let Some(weak) = weak else { return false };
+        self.weak_block =
+            (weak.failures > 1).then(|| WeakBlock { failures: weak.failures - 1, ..weak });
+        true
     }
 
     /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot

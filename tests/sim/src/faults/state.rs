@@ -12,3 +12,13 @@ pub struct Rotten {
     /// The corrupted data.
     pub bad: Buf,
 }
+
+/// A block whose next reads fail, although it is intact.
+#[derive(Clone, Copy, Debug)]
+pub struct WeakBlock {
+    pub disk: DiskId,
+    /// In bytes from the start of the disk.
+    pub offset: u64,
+    /// How many more reads fail.
+    pub failures: u32,
+}

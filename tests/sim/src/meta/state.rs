@@ -14,6 +14,8 @@ pub(super) struct Expected {
     pub(super) floor: u64,
     /// The encoded command of a proposal, with its timestamp.
     pub(super) bytes: Vec<u8>,
+    /// The proposal comes from an epoch that is over, and must be refused (R1).
+    pub(super) is_superseded: bool,
 }
 
 /// The metadata thread of one daemon.

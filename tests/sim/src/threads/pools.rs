@@ -63,7 +63,7 @@ impl World {
             op => return self.violation(format!("the simulator cannot carry out {op:?}")),
         };
         let is_weak =
-            matches!(op, DiskOp::Read { offset, .. } if self.weak_block == Some((at, offset)));
+            matches!(op, DiskOp::Read { offset, .. } if self.meets_weak_block(at, offset));
         // The pool may have been closed later in the same turn.
         if is_weak || self.store(at).is_none() {
             if let Some(thread) = self.thread_mut(id) {

@@ -1,6 +1,7 @@
 //! What the checkers know of each engine.
 
 use crate::check::eras::Eras;
+use crate::check::order::Order;
 use crate::clock::Time;
 use core::ops::Range;
 use engine::LinkId;
@@ -23,6 +24,7 @@ pub(crate) struct Watched {
     pub(super) instance: EngineInstance,
     pub(super) links: BTreeMap<LinkId, Link>,
     pub(in crate::check) eras: Eras,
+    pub(in crate::check) order: Order,
     /// When it last asked Raft to drop a replica.
     pub(super) shrunk: Time,
     /// The snapshots that it is taking, by ticket.

@@ -71,8 +71,9 @@ impl Backup {
         }
     }
 
-    /// Fails if this build would misread the backup.
-    pub(crate) fn check_format(&self) -> Result<()> {
+    /// # Errors
+    /// If the backup is too old or too new for this build, which would misread it.
+    pub fn check_format(&self) -> Result<()> {
         if self.manifest.format > FORMAT_WITH_LOST_BLOCKS {
             let reason =
                 format!("its format {} needs a newer release of Holdfast", self.manifest.format);

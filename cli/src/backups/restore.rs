@@ -68,13 +68,14 @@ impl RestoreArguments {
         let chooser = Chooser { all, options: &self.choice, own_cluster };
         if self.backups.is_empty() {
             let prefix = self.namespace.as_ref().map(|name| format!("{name}/")).unwrap_or_default();
-            return chooser.each(&prefix);
+            let choices = chooser.each(&prefix)?.into_iter();
+            return Ok(choices.map(|choice| choice.and_then(readable)).collect());
         }
         if self.backups.len() > 1 && (self.name.is_some() || self.claim.is_some()) {
             let reason = format!("--name and --claim take one backup, not {}", self.backups.len());
             return Err(invalid("backup", reason).into());
         }
-        Ok(chooser.named(&self.backups)?.into_iter().map(Ok).collect())
+        Ok(chooser.named(&self.backups)?.into_iter().map(readable).collect())
     }
 
     fn confirmation(&self) -> Confirmation {
@@ -212,6 +213,14 @@ fn show_plan(options: &TargetOptions, chosen: &[Result<Backup>]) -> Result<()> {
     }
     eprint!("{}", table.render());
     Ok(())
+}
+
+/// Refuses a backup of another release before a volume is created for it.
+fn readable(backup: Backup) -> Result<Backup> {
+    backup
+        .check_format()
+        .with_context(|| format!("{} cannot be restored", backup.manifest.name()))?;
+    Ok(backup)
 }
 
 /// The cluster is asked only if the choice may depend on it.

@@ -8,14 +8,14 @@ use crate::context::{Attachment, Context, Work};
 use crate::meter::{IoStatistics, Meter, Operation};
 use crate::owner::POOL;
 use crate::pool::OpenPool;
-use hostio::{Completion, Op, Token};
+use hostio::{Completion, Fd, Op, Token};
 use nix::libc::{EIO, EOPNOTSUPP};
 use std::collections::BTreeMap;
 use store::{Admin, Event, Input, IoId, IoResult, Output, SessionId, Store};
 use tracing::warn;
 use types::plant::{Bug, planted};
 use types::{BufMut, Instant, PoolId};
-use wire::{Hello, Reply, WireError};
+use wire::{Hello, Reply, Request, WireError};
 
 /// An attachment is refused once this many of its requests have made the store panic. A single panic
 /// may have had another cause.
@@ -91,6 +91,11 @@ impl LocalStore {
                 let reason = "a request of this attachment has repeatedly made its pool panic";
                 refuse(session, reason, outputs);
             }
+            // The reply to a ping reports the disk's cache mode.
+            (Some(pool), input @ Input::Request { request: Request::Ping { .. }, .. }) => {
+                pool.store.set_write_through(pool.device.is_write_through());
+                pool.store.take(now, input, outputs);
+            }
             (Some(pool), input) => pool.store.take(now, input, outputs),
             (None, Input::Admin { op, .. }) => {
                 if let Some(answer) = self.admin_answers.remove(&op) {
@@ -149,25 +154,25 @@ impl LocalStore {
             }
             Output::CloseSession { session } => return Some(SessionOutput::Closed(session)),
             Output::Read { id, offset, len } => {
-                let fd = self.pool.as_ref()?.device.fd();
+                let fd = Fd::clone(&self.pool.as_ref()?.fd);
                 let buf = BufMut::with_len(len as usize);
                 self.submit(cx, id, Operation::Read(len.into()), Op::ReadAt { fd, offset, buf });
             }
             Output::Write { id, offset, data, durable } => {
-                let fd = self.pool.as_ref()?.device.fd();
+                let fd = Fd::clone(&self.pool.as_ref()?.fd);
                 let write = Operation::Write(data.len() as u64);
                 let dsync = durable && !planted(Bug::DropDsync);
                 self.submit(cx, id, write, Op::WriteAt { fd, offset, data, dsync });
             }
             Output::Sync { id } => {
-                let fd = self.pool.as_ref()?.device.fd();
+                let fd = Fd::clone(&self.pool.as_ref()?.fd);
                 self.submit(cx, id, Operation::Flush, Op::Sync { fd });
             }
             Output::Zero { id, .. } if !self.pool.as_ref()?.device.may_zero_range() => {
                 cx.queue(Work::Store(Input::Io { id, result: IoResult::Done(Err(EOPNOTSUPP)) }));
             }
             Output::Zero { id, offset, len } => {
-                let fd = self.pool.as_ref()?.device.fd();
+                let fd = Fd::clone(&self.pool.as_ref()?.fd);
                 self.submit(cx, id, Operation::Discard(len), Op::Zero { fd, offset, len });
             }
             Output::AdminDone { op, result } => {

@@ -271,6 +271,9 @@ pub trait PoolDevice: Debug + Send {
     /// Whether [`hostio::Op::Zero`] may be tried.
     fn may_zero_range(&self) -> bool;
 
+    /// Whether the kernel says that the disk has no volatile cache. That may change at any time.
+    fn is_write_through(&self) -> bool;
+
     /// Records that unflushed writes may be lost, so that the pool next opens as after a reboot (R9).
     fn forget_boot(&self);
 }
@@ -290,6 +293,10 @@ impl PoolDevice for HostDevice {
         self.file.may_zero_range()
     }
 
+    fn is_write_through(&self) -> bool {
+        self.file.is_write_through()
+    }
+
     fn forget_boot(&self) {
         self.boot_file.remove();
     }
@@ -299,6 +306,8 @@ impl PoolDevice for HostDevice {
 #[derive(Debug)]
 pub struct OpenPool {
     pub(crate) device: Box<dyn PoolDevice>,
+    /// [`PoolDevice::fd`].
+    pub(crate) fd: Fd,
     pub(crate) store: Box<store::Store>,
     pub(crate) id: PoolId,
 }
@@ -306,7 +315,7 @@ pub struct OpenPool {
 impl OpenPool {
     /// `store` must have been recovered from `device`.
     pub fn new(device: impl PoolDevice + 'static, store: Box<store::Store>) -> Self {
-        Self { device: Box::new(device), id: store.stats().pool, store }
+        Self { fd: device.fd(), device: Box::new(device), id: store.stats().pool, store }
     }
 
     /// Opens and recovers the pool at `path` under the boot id `boot`. Blocks.
@@ -335,7 +344,7 @@ impl OpenPool {
 
     #[must_use]
     pub fn gauge(&self) -> SizeGauge {
-        SizeGauge::of(&self.device.fd())
+        SizeGauge::of(&self.fd)
     }
 
     #[must_use]

@@ -76,6 +76,9 @@ impl Sealers {
 
     /// Fails the seals that have timed out.
     pub(crate) fn tick(&mut self, cx: &mut Context, net: &mut Connections) {
+        if self.pending.is_empty() {
+            return;
+        }
         let expired = self.pending.iter().filter(|(_, seal)| seal.deadline <= cx.now());
         for id in expired.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.finish(cx, net, id, None);

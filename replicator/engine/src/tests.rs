@@ -6,6 +6,7 @@ mod checks;
 mod differences;
 mod dirty;
 mod disk_errors;
+mod durable_writes;
 mod eras;
 mod groups;
 mod history;

@@ -6,10 +6,10 @@
 
 use crate::queue::{Class, FairQueue, Lane};
 use core::time::Duration;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use types::Instant;
 use types::plant::{Bug, planted};
-use wire::Request;
+use wire::{Durability, Request};
 
 /// The longest request in the small lane, in bytes.
 const SMALL: u64 = 64 << 10;
@@ -70,6 +70,8 @@ impl Answered {
 enum Kind {
     Read,
     Write,
+    /// A write that stands for the flush of its commit, too.
+    Commit,
     Flush,
     Other,
 }
@@ -127,7 +129,7 @@ impl InFlight {
 #[derive(Default)]
 struct Link {
     /// By sequence number.
-    passed: BTreeMap<u64, Passed>,
+    passed: HashMap<u64, Passed, foldhash::fast::FixedState>,
     /// The cost of `passed`.
     in_flight: InFlight,
     /// Unanswered foreground requests of at most [`SMALL`] bytes, in any lane.
@@ -171,6 +173,11 @@ impl Link {
             | Request::Differences { .. }
             | Request::Allocated { .. }
             | Request::Close { clean: false } => return Label::free(Class::Immediate, Kind::Other),
+            Request::Write { data, durability: Durability::Commit, .. } => {
+                let label = self.label_io(Kind::Write, data.len() as u64, background);
+                self.unflushed = 0;
+                return Label { kind: Kind::Commit, ..label };
+            }
             Request::Write { data, .. } => (Kind::Write, data.len() as u64),
             // These mostly change metadata, whatever their length.
             Request::Discard { len, .. } | Request::WriteZeroes { len, .. } => {
@@ -220,6 +227,14 @@ impl Link {
         took: Duration,
     ) -> Option<(Interaction, Duration)> {
         match (label.class, label.kind) {
+            (Class::Queued(Lane::Small), Kind::Commit) => {
+                self.slowest_write.get_or_insert_default();
+                return self.flushed(now, took);
+            }
+            (Class::Queued(Lane::Bulk), Kind::Commit) => {
+                self.last_bulk = Some(now);
+                return self.flushed(now, took);
+            }
             (Class::Queued(Lane::Bulk), Kind::Read) => {
                 self.last_bulk = Some(now);
                 self.last_bulk_read = Some(now);
@@ -232,15 +247,18 @@ impl Link {
                 let calm = self.last_bulk_read.is_none_or(|at| now.since(at) > BULK_MEMORY);
                 return calm.then_some((Interaction::Read, took));
             }
-            (_, Kind::Flush) => {
-                let previous = core::mem::replace(&mut self.last_flush, now);
-                let write = self.slowest_write.take()?;
-                let calm = self.last_bulk.is_none_or(|at| at < previous);
-                return calm.then_some((Interaction::Commit, write + took));
-            }
+            (_, Kind::Flush) => return self.flushed(now, took),
             _ => {}
         }
         None
+    }
+
+    /// Notes the end of a flush that `took` this long, and returns the commit that it completes.
+    fn flushed(&mut self, now: Instant, took: Duration) -> Option<(Interaction, Duration)> {
+        let previous = core::mem::replace(&mut self.last_flush, now);
+        let write = self.slowest_write.take()?;
+        let calm = self.last_bulk.is_none_or(|at| at < previous);
+        calm.then_some((Interaction::Commit, write + took))
     }
 }
 
@@ -265,8 +283,19 @@ impl Gate {
     }
 
     /// Takes the next request that may pass while `limit` bytes may be unanswered.
+    #[inline]
     pub fn pop(&mut self, now: Instant, limit: u64) -> Option<(Submission, Class)> {
+        if self.is_empty() {
+            return None;
+        }
         self.pop_from(now, limit, |_| true).map(|(submission, class, _)| (submission, class))
+    }
+
+    /// Whether no request waits to pass.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.queue.is_empty()
     }
 
     /// Like [`Self::pop`], for the lanes that are `open`. Also returns the request's cost.
@@ -284,7 +313,9 @@ impl Gate {
             self.progress = now;
         }
         // A peer that repeats a sequence number must not leak the window.
-        self.answered(now, submission.link, submission.seq);
+        if self.links.get(&submission.link)?.passed.contains_key(&submission.seq) {
+            self.answered(now, submission.link, submission.seq);
+        }
         let link = self.links.get_mut(&submission.link)?;
         *link.in_flight.of_class(label.class) += label.cost;
         let in_flight = self.in_flight.of_class(label.class);

@@ -101,7 +101,13 @@ impl<T: Clone> Path<T> {
         if self.markers.in_flight(Size::Large) == 0 {
             self.draining = false;
         }
-        self.pop_from_lanes(now)
+        if self.queue.is_empty() { None } else { self.pop_from_lanes(now) }
+    }
+
+    /// Whether [`Self::pop`] has nothing to do until the next call that changes the path.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_empty() && self.markers.oldest_sent().is_none()
     }
 
     /// Takes a frame that does not wait for the window. It is sent whole, and is not counted.

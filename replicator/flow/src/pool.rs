@@ -46,7 +46,12 @@ impl PoolScheduler {
 
     /// Takes the next request that the store may start. Call it until it returns `None` after every
     /// other call, and at [`Self::deadline`].
+    #[inline]
     pub fn pop(&mut self, now: Instant) -> Option<Submission> {
+        if self.gate.is_empty() { None } else { self.pop_waiting(now) }
+    }
+
+    fn pop_waiting(&mut self, now: Instant) -> Option<Submission> {
         let opens = self.opens();
         let admits_background = self.background.admits(now, self.gate.background());
         let is_open =
@@ -112,6 +117,9 @@ impl PoolScheduler {
     /// When a request that is being paced may start, if that is after `now`.
     #[must_use]
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
+        if self.gate.is_empty() {
+            return None;
+        }
         let waiting =
             [Lane::Bulk, Lane::Background].into_iter().filter(|lane| self.gate.is_waiting(*lane));
         waiting.map(|lane| self.opens()[lane as usize]).filter(|at| *at > now).min()

@@ -3,7 +3,7 @@
 //! Within a lane, links get equal shares of the cost, by start-time fair queueing (Goyal, Vin and
 //! Cheng, 1996): a link that was idle is served next. Items of one link and lane stay in order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// While both lanes are busy, bulk work gets this many times the share of background work.
 const BULK_WEIGHT: i64 = 2;
@@ -61,12 +61,41 @@ impl<T> Link<T> {
     }
 }
 
+/// The place of a link in a lane.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    start: u64,
+    link: u64,
+}
+
+/// The links that have items in one lane, in the order of their turns. A link that has been served moves
+/// from near the front to near the back, which is cheap in a deque.
+#[derive(Default)]
+struct Turns(VecDeque<Turn>);
+
+impl Turns {
+    fn insert(&mut self, turn: Turn) {
+        if self.0.back().is_none_or(|last| *last < turn) {
+            return self.0.push_back(turn);
+        }
+        self.0.insert(self.0.partition_point(|other| *other < turn), turn);
+    }
+
+    fn remove(&mut self, link: u64) {
+        if self.0.front().is_some_and(|first| first.link == link) {
+            self.0.pop_front();
+        } else {
+            self.0.retain(|turn| turn.link != link);
+        }
+    }
+}
+
 pub(crate) struct FairQueue<T> {
     links: BTreeMap<u64, Link<T>>,
     /// Items that wait for nothing.
     ready: VecDeque<(u64, T)>,
-    /// For each lane, the start time and number of each link that has items in it.
-    turns: [BTreeSet<(u64, u64)>; 3],
+    /// By lane.
+    turns: [Turns; 3],
     /// For each lane, the start time of the last item served.
     clock: [u64; 3],
     /// How far the bulk lane is ahead of the background lane, in weighted cost.
@@ -98,7 +127,7 @@ impl<T> FairQueue<T> {
                 let lane = lane as usize;
                 if link.lanes[lane].is_empty() {
                     link.start[lane] = link.start[lane].max(self.clock[lane]);
-                    self.turns[lane].insert((link.start[lane], id));
+                    self.turns[lane].insert(Turn { start: link.start[lane], link: id });
                 }
                 link.lanes[lane].push_back(item);
             }
@@ -110,8 +139,14 @@ impl<T> FairQueue<T> {
         self.ready.pop_front()
     }
 
+    /// Whether no item is queued. One that is held is always behind an item in a lane.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.ready.is_empty() && self.turns.iter().all(|turns| turns.0.is_empty())
+    }
+
     pub(crate) fn is_waiting(&self, lane: Lane) -> bool {
-        !self.turns[lane as usize].is_empty()
+        !self.turns[lane as usize].0.is_empty()
     }
 
     /// Chooses the next turn among the lanes that are `open` and the links that are `eligible`.
@@ -127,7 +162,7 @@ impl<T> FairQueue<T> {
         };
         let mut lanes = order.into_iter().filter(|lane| self.is_waiting(*lane) && open(*lane));
         let (lane, id) = lanes.find_map(|lane| {
-            let mut links = self.turns[lane as usize].iter().map(|(_, id)| *id);
+            let mut links = self.turns[lane as usize].0.iter().map(|turn| turn.link);
             Some((lane, links.find(|id| eligible(lane, *id))?))
         })?;
         Some((lane, id, self.links.get_mut(&id)?.lanes[lane as usize].front_mut()?))
@@ -144,12 +179,12 @@ impl<T> FairQueue<T> {
         };
         let link = self.links.get_mut(&id)?;
         let lane = lane as usize;
-        self.turns[lane].remove(&(link.start[lane], id));
+        self.turns[lane].remove(id);
         self.clock[lane] = self.clock[lane].max(link.start[lane]);
         link.start[lane] = self.clock[lane] + cost;
         let item = if finished { link.lanes[lane].pop_front() } else { None };
         if !link.lanes[lane].is_empty() {
-            self.turns[lane].insert((link.start[lane], id));
+            self.turns[lane].insert(Turn { start: link.start[lane], link: id });
         } else if link.held.front().is_some_and(|(class, _)| !link.blocks(*class)) {
             for (class, item) in core::mem::take(&mut link.held) {
                 self.push(id, class, item);
@@ -160,9 +195,9 @@ impl<T> FairQueue<T> {
 
     /// Drops a link and its items.
     pub(crate) fn remove(&mut self, id: u64) {
-        let Some(link) = self.links.remove(&id) else { return };
-        for (turns, start) in self.turns.iter_mut().zip(link.start) {
-            turns.remove(&(start, id));
+        self.links.remove(&id);
+        for turns in &mut self.turns {
+            turns.remove(id);
         }
         self.ready.retain(|(other, _)| *other != id);
     }

@@ -34,6 +34,8 @@ pub struct PoolFile {
     may_zero_range: bool,
     /// `queue/write_zeroes_max_bytes` of a block device. It becomes 0 if the device refuses the command.
     write_zeroes: Option<File>,
+    /// `queue/write_cache` of a block device, which an administrator can change at any time.
+    write_cache: Option<File>,
 }
 
 impl PoolFile {
@@ -96,15 +98,8 @@ impl PoolFile {
         let size = end - end % BLOCK;
         let preallocated = is_preallocated(&metadata);
         let may_zero_range = BackingFile::of(path).is_none_or(|file| file.may_zero_range());
-        let sys = format!(
-            "/sys/dev/block/{}:{}",
-            libc::major(metadata.rdev()),
-            libc::minor(metadata.rdev())
-        );
-        // A partition has the queue of its disk.
-        let write_zeroes = ["queue", "../queue"]
-            .into_iter()
-            .find_map(|queue| File::open(format!("{sys}/{queue}/write_zeroes_max_bytes")).ok());
+        let write_zeroes = queue_setting(&metadata, "write_zeroes_max_bytes");
+        let write_cache = queue_setting(&metadata, "write_cache");
         let file = Arc::new(OwnedFd::from(file));
         Ok(Self {
             file,
@@ -115,6 +110,7 @@ impl PoolFile {
             preallocated,
             may_zero_range,
             write_zeroes,
+            write_cache,
         })
     }
 
@@ -158,12 +154,14 @@ impl PoolFile {
     /// cost an allocated file its space, or Linux would write the whole range at once.
     #[must_use]
     pub fn may_zero_range(&self) -> bool {
-        let mut first = [0];
-        let emulated = self
-            .write_zeroes
-            .as_ref()
-            .is_some_and(|limit| pread(limit, &mut first, 0).is_ok() && first == *b"0");
-        self.may_zero_range && !emulated
+        let is_emulated = starts_with(self.write_zeroes.as_ref(), b"0");
+        self.may_zero_range && !is_emulated
+    }
+
+    /// Whether it is a block device to which the kernel sends no flushes now. A file always needs its syncs.
+    #[must_use]
+    pub fn is_write_through(&self) -> bool {
+        starts_with(self.write_cache.as_ref(), b"write through")
     }
 
     /// Fills `buf` from `offset`, blocking; for formatting and recovery.
@@ -251,6 +249,25 @@ impl SizeGauge {
         }
         Ok(is_preallocated(&metadata))
     }
+}
+
+/// Opens the sysfs file of a block device's queue that has this name.
+fn queue_setting(metadata: &std::fs::Metadata, name: &str) -> Option<File> {
+    if !metadata.file_type().is_block_device() {
+        return None;
+    }
+    let device = metadata.rdev();
+    let sys = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
+    // A partition has the queue of its disk.
+    ["queue", "../queue"]
+        .into_iter()
+        .find_map(|queue| File::open(format!("{sys}/{queue}/{name}")).ok())
+}
+
+/// Whether the present value of a sysfs file begins with `prefix`.
+fn starts_with<const N: usize>(setting: Option<&File>, prefix: &[u8; N]) -> bool {
+    let mut found = [0; N];
+    setting.is_some_and(|file| pread(file, &mut found, 0).is_ok() && found == *prefix)
 }
 
 fn is_preallocated(metadata: &std::fs::Metadata) -> bool {

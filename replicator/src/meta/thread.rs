@@ -133,8 +133,10 @@ pub(super) fn start_with(
     // Reading a bad sector or a large state takes long, and is no hang.
     pulse.rest();
     let (writing_since, writing_receiver) = watch::channel(None);
-    let opened = Wal::open(&config.dir, config.identity(), || bootstrap(&config))
-        .and_then(|log| open_driver(&config, log, &pulse, &writing_since, &gate));
+    let opened = Wal::open(&config.dir, config.identity(), metadata::Versions::SUPPORTED, || {
+        bootstrap(&config)
+    })
+    .and_then(|log| open_driver(&config, log, &pulse, &writing_since, &gate));
     let driver = match opened {
         Err(error) if is_unusable(&error) => {
             let error = describe(&error);

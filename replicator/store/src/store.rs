@@ -105,7 +105,7 @@ use crate::service::Service;
 ///
 /// let data = Buf::copy_of(&[7; 4096]);
 /// let crc = crc32c(data.as_slice());
-/// let write = Request::Write { offset: 8192, data: data.clone(), crc, era: Era(1) };
+/// let write = Request::write(8192, data.clone(), crc, Era(1));
 /// assert_eq!(send(2, write), Some(Reply::Done));
 /// assert_eq!(send(3, Request::Read { offset: 8192, len: 4096 }), Some(Reply::Data { data, crc }));
 /// assert_eq!(store.replicas()[0].allocated, extent_size);
@@ -147,6 +147,11 @@ impl Store {
         if self.pool.failed().is_none() {
             self.pool.persist(out);
         }
+    }
+
+    /// Tells the store whether its disk has no volatile cache at the moment. Only speed depends on that.
+    pub fn set_write_through(&mut self, is_write_through: bool) {
+        self.pool.set_write_through(is_write_through);
     }
 
     /// The replicas in this pool, ordered by id.

@@ -43,6 +43,12 @@ pub use units::*;
 /// CRC32C (Castagnoli) of `bytes`, the checksum of every frame, block and record (R15, R23).
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {
+    // `crc-fast` is the faster one, but without carry-less multiplication it uses tables instead of the
+    // CPU's CRC instruction. The default CPU types of hypervisors have only the latter.
+    #[cfg(target_arch = "x86_64")]
+    if std::arch::is_x86_feature_detected!("pclmulqdq") {
+        return crc_fast::crc32_iscsi(bytes);
+    }
     ::crc32c::crc32c(bytes)
 }
 

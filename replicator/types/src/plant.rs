@@ -173,6 +173,12 @@ pub enum Bug {
     UnorderedFlush,
     /// A write is encrypted as if it began at the start of its block.
     EncryptAtBlockStart,
+    /// A flush leaves out a member that has confirmed a write without making it durable (R29).
+    FlushTrustsCache,
+    /// A durable write is answered although a record that it depends on is only in the disk's cache (R29).
+    DurableBeforeRecord,
+    /// A durable write is answered although earlier writes are only in the disk's cache (R29).
+    DurableAlone,
 }
 
 impl Bug {
@@ -252,6 +258,7 @@ impl Bug {
         (Self::LeakWindow, "leak-window"),
         (Self::UnorderedFlush, "unordered-flush"),
         (Self::EncryptAtBlockStart, "encrypt-at-block-start"),
+        (Self::FlushTrustsCache, "flush-trusts-cache"),
     ];
 }
 

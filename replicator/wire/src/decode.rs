@@ -5,7 +5,10 @@ use crate::frame::{
     DIRTY_LEN, Fields, Frame, HASH_LEN, HEADER, HELD_LEN, HELLO_LEN, MAGIC, MAX_PAYLOAD, PROBE_LEN,
     SNAPSHOT_LEN, Signals, code, kind,
 };
-use crate::message::{Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError};
+use crate::message::{
+    DiskCache, Durability, Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint,
+    WireError,
+};
 use core::time::Duration;
 use thiserror::Error;
 use types::{
@@ -334,8 +337,10 @@ fn decode_header(bytes: &[u8; HEADER]) -> Result<(u8, Fields), DecodeError> {
             len <= MAX_PAYLOAD && len.is_multiple_of(DIRTY_LEN)
         }),
         kind::FAILED => ("0 to 1024", |len| len <= 1024),
-        kind::CHANGED | kind::DIFFERENCES | kind::CHECK => ("32", |len| len == 2 * SNAPSHOT_LEN),
-        kind::REPAIR_CHECKSUM | kind::ANNOUNCE_TRANSFER => ("16", |len| len == SNAPSHOT_LEN),
+        kind::ANNOUNCE_TRANSFER | kind::CHANGED | kind::DIFFERENCES | kind::CHECK => {
+            ("32", |len| len == 2 * SNAPSHOT_LEN)
+        }
+        kind::REPAIR_CHECKSUM => ("16", |len| len == SNAPSHOT_LEN),
         kind::REPAIR => ("4112", |len| len == types::BLOCK as usize + SNAPSHOT_LEN),
         kind::ALLOCATED => ("0 or 16", |len| len == 0 || len == SNAPSHOT_LEN),
         kind::SNAPSHOT | kind::REVERT | kind::READ_SNAPSHOT | kind::HASH_SNAPSHOT => {
@@ -416,7 +421,13 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
     Ok(match fields.kind {
         kind::SEAL => Request::Seal,
         kind::WRITE => {
-            Request::Write { offset: fields.a, data: payload, crc: fields.payload_crc, era }
+            let durability = match fields.small {
+                0 => Durability::Cached,
+                1 => Durability::Durable,
+                2 => Durability::Commit,
+                other => return Err(refuse(fields, "durability", other.into(), "0 to 2")),
+            };
+            Request::write(fields.a, payload, fields.payload_crc, era).with_durability(durability)
         }
         kind::READ => Request::Read { offset: fields.a, len: narrow("length", fields.b)? },
         kind::FLUSH => Request::Flush,
@@ -426,7 +437,10 @@ fn decode_request(fields: &Fields, payload: Buf) -> Result<Request, DecodeError>
         kind::MARK_INTENT => Request::MarkIntent { offset: fields.a, len: fields.b, era },
         kind::MARK_ISR => Request::MarkIsr(isr_mark(&payload)),
         kind::OPENING_MARK => Request::OpeningMark,
-        kind::ANNOUNCE_TRANSFER => Request::AnnounceTransfer { snapshot: snapshot(&payload) },
+        kind::ANNOUNCE_TRANSFER => Request::AnnounceTransfer {
+            snapshot: snapshot(&payload),
+            target: ReplicaId::from_bytes(id_at(payload.as_slice(), SNAPSHOT_LEN)),
+        },
         kind::PING => {
             Request::Ping { lease: types::LEASE.saturating_sub(Duration::from_millis(fields.a)) }
         }
@@ -520,7 +534,12 @@ fn decode_reply(fields: &Fields, payload: Buf) -> Result<Reply, DecodeError> {
         kind::PONG => Reply::Pong {
             stalled_ms: fields.a,
             available: fields.b,
-            suspect: (fields.small != 0).then_some(fields.era),
+            suspect: (fields.small & 1 != 0).then_some(fields.era),
+            cache: match fields.small >> 1 & 3 {
+                1 => DiskCache::WriteBack,
+                3 => DiskCache::WriteThrough,
+                _ => DiskCache::Unknown,
+            },
         },
         kind::DATA => Reply::Data { data: payload, crc: fields.payload_crc },
         kind::REGIONS => Reply::Regions { regions: words(&payload), next: next_region(fields)? },

@@ -17,7 +17,7 @@
 //! it, the codec passes it through, and the final receiver verifies it (R15). The decoder verifies
 //! the CRC of every other payload.
 
-use crate::message::{Hello, Reply, Request, WireError};
+use crate::message::{DiskCache, Hello, Reply, Request, WireError};
 use core::ops::Range;
 use types::{Buf, BufMut, NodeId, SnapshotId, crc32c};
 
@@ -284,10 +284,11 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
     let none = Fields::default();
     match request {
         Request::Seal => (Fields { kind: kind::SEAL, ..none }, None),
-        Request::Write { offset, data, crc, era } => (
-            Fields { kind: kind::WRITE, a: *offset, era: era.0, payload_crc: *crc, ..none },
-            Some(data.clone()),
-        ),
+        Request::Write { offset, data, crc, era, durability } => {
+            let small = *durability as u8;
+            let fields = Fields { kind: kind::WRITE, small, a: *offset, era: era.0, ..none };
+            (Fields { payload_crc: crc.whole(), ..fields }, Some(data.clone()))
+        }
         Request::Read { offset, len } => {
             (Fields { kind: kind::READ, a: *offset, b: u64::from(*len), ..none }, None)
         }
@@ -306,9 +307,9 @@ fn encode_request(request: &Request) -> (Fields, Option<Buf>) {
             (Fields { kind: kind::MARK_ISR, ..none }, Some(Buf::copy_of(&mark.to_bytes())))
         }
         Request::OpeningMark => (Fields { kind: kind::OPENING_MARK, ..none }, None),
-        Request::AnnounceTransfer { snapshot } => (
+        Request::AnnounceTransfer { snapshot, target } => (
             Fields { kind: kind::ANNOUNCE_TRANSFER, ..none },
-            Some(Buf::copy_of(snapshot.as_bytes())),
+            Some(Buf::copy_of([*snapshot.as_bytes(), *target.as_bytes()].as_flattened())),
         ),
         Request::PrepareSnapshot => (Fields { kind: kind::PREPARE_SNAPSHOT, ..none }, None),
         Request::Ping { lease } => {
@@ -427,8 +428,10 @@ fn encode_reply(reply: &Reply) -> (Fields, Option<Buf>) {
             (fields, Some(payload.freeze()))
         }
         Reply::Done => (Fields { kind: kind::DONE, ..none }, None),
-        Reply::Pong { stalled_ms, available, suspect } => {
-            let small = u8::from(suspect.is_some());
+        Reply::Pong { stalled_ms, available, suspect, cache } => {
+            let small = u8::from(suspect.is_some())
+                | u8::from(*cache != DiskCache::Unknown) << 1
+                | u8::from(*cache == DiskCache::WriteThrough) << 2;
             let era = suspect.unwrap_or_default();
             (Fields { kind: kind::PONG, small, a: *stalled_ms, b: *available, era, ..none }, None)
         }

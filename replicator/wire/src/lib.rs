@@ -5,14 +5,17 @@
 #![forbid(unsafe_code)]
 
 mod blocks;
+mod checksum;
 mod decode;
 mod frame;
 mod message;
 
+pub use checksum::{BlockCrcs, Checksum};
 pub use decode::{DecodeError, Decoder, Feedback, Receive};
 pub use frame::{Encoded, Frame, HEADER, MAX_DIRTY, MAX_PAYLOAD, Signals, acknowledgement, encode};
 pub use message::{
-    Block, Digest, Hello, Reply, Request, Role, SealInfo, StoredSnapshot, SyncPoint, WireError,
+    Block, Digest, DiskCache, Durability, Hello, Reply, Request, Role, SealInfo, StoredSnapshot,
+    SyncPoint, WireError,
 };
 
 /// The protocol versions of this build, which every frame header names. A connection uses the newest

@@ -2,6 +2,7 @@
 //!
 //! Offsets and lengths are in bytes, and offsets count from the start of the volume.
 
+use crate::checksum::Checksum;
 use core::time::Duration;
 use thiserror::Error;
 use types::{
@@ -51,6 +52,31 @@ pub struct Hello {
     pub role: Role,
 }
 
+/// What the reply to a [`Request::Write`] promises (R29).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Durability {
+    /// The data may be in the disk's volatile cache.
+    Cached = 0,
+    /// The write is durable, and so is every write that completed before it arrived. A replica whose
+    /// [`DiskCache`] is unknown may ignore that.
+    Durable = 1,
+    /// Like [`Self::Durable`]. It stands for a flush that may not be sent, so flow control counts it as a commit.
+    Commit = 2,
+}
+
+/// What a replica says about its disk. Only speed depends on whether it is still true.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DiskCache {
+    /// It has not said. Release 0.4.0 never does, and ignores a write's [`Durability`].
+    #[default]
+    Unknown,
+    /// A durable write costs a flush of the disk's cache.
+    WriteBack,
+    /// A durable write costs no more than any other.
+    WriteThrough,
+}
+
 /// A request within a session. Each request is sent with a sequence number that is unique in the
 /// session and is repeated in the reply. Replies may arrive in any order.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,11 +90,11 @@ pub enum Request {
         offset: u64,
         /// Block-aligned payload, at most [`types::MAX_IO`].
         data: Buf,
-        /// CRC32C of `data`, computed once by the engine when it took the payload from the kernel
-        /// (R15).
-        crc: u32,
+        /// Computed once by the engine when it took the payload from the kernel (R15).
+        crc: Checksum,
         /// Era of the write (R17).
         era: Era,
+        durability: Durability,
     },
     /// Reads `len` bytes at `offset`.
     Read {
@@ -97,10 +123,10 @@ pub enum Request {
     /// not been written since, so each replica in that mark has its flushed content (R37). It needs
     /// [`SealInfo::opening_mark`].
     OpeningMark,
-    /// Announces that a former member's content is about to be made equal to `snapshot`. If that is older than
+    /// Announces that the former member `target` is about to be made equal to `snapshot`. If that is older than
     /// the opening of the pool, the member's blocks may go back in time, and the opening mark is forgotten.
     /// It needs [`SealInfo::opening_mark`].
-    AnnounceTransfer { snapshot: SnapshotId },
+    AnnounceTransfer { snapshot: SnapshotId, target: ReplicaId },
     /// Never waits for the disk. Its reply renews the lease (R8).
     Ping {
         /// The length of the leases that this reply and the session's later ones grant: whole milliseconds,
@@ -317,6 +343,21 @@ impl Block {
 }
 
 impl Request {
+    /// A write that may stay in the disk's cache. `crc` is the CRC32C of `data`, which the store verifies.
+    #[must_use]
+    pub const fn write(offset: u64, data: Buf, crc: u32, era: Era) -> Self {
+        Self::Write { offset, data, crc: Checksum::Whole(crc), era, durability: Durability::Cached }
+    }
+
+    /// Sets the durability of a write. Other requests have none.
+    #[must_use]
+    pub const fn with_durability(mut self, wanted: Durability) -> Self {
+        if let Self::Write { durability, .. } = &mut self {
+            *durability = wanted;
+        }
+        self
+    }
+
     /// Whether the request may change the replica's data.
     #[must_use]
     pub const fn is_change(&self) -> bool {
@@ -363,6 +404,7 @@ pub enum Reply {
         /// A region in which a read has met damage, until a [`Request::Check`] covers it. Releases up to
         /// 0.4.0 neither send nor heed it.
         suspect: Option<u32>,
+        cache: DiskCache,
     },
     /// To [`Request::Read`].
     Data {

@@ -254,7 +254,7 @@ fn write(opened: &mut Opened<'_, '_>, seen: &[Seen], rng: &mut Rng) -> Result<()
             let data = Buf::copy_of(&block_bytes(*origin, at as u64, &new));
             let offset = at as u64 * BLOCK;
             let crc = crc32c(data.as_slice());
-            let seq = opened.send(session, Request::Write { offset, data, crc, era: Era(1) });
+            let seq = opened.send(session, Request::write(offset, data, crc, Era(1)));
             opened.finish();
             match opened.replies.remove(&(session, seq)) {
                 Some(Reply::Done) => after[at] = new,

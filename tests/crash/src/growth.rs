@@ -39,7 +39,7 @@ pub(crate) fn nearly_full(mut disk: Disk) -> Result<Vec<BlockData>, String> {
     for offset in (0..stats.capacity - FREE).step_by(stats.extent_size as usize) {
         let data = data.clone();
         let crc = crc32c(data.as_slice());
-        opened.ask(session, Request::Write { offset, data, crc, era: Era(1) })?;
+        opened.ask(session, Request::write(offset, data, crc, Era(1)))?;
     }
     Ok(image.flatten())
 }

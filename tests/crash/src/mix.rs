@@ -19,6 +19,8 @@ pub struct Mix {
     pub copies_back: bool,
     /// The pool gets [`PoolFeature::RedundantJournal`] at some point.
     pub redundant: bool,
+    /// All writes are durable ones, and the store is told that the disk has no cache. It has one nevertheless.
+    pub is_write_through: bool,
 }
 
 impl Mix {

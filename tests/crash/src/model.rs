@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use store::SessionId;
 use types::{Epoch, Era, EraStamp, SnapshotId};
+use wire::{Reply, WireError};
 
 /// The era in which a clone gets its content.
 const CLONED: EraStamp = EraStamp { epoch: Epoch(0), era: Era(1) };
@@ -133,6 +134,24 @@ impl Volume {
     #[must_use]
     pub fn acked(&self) -> Vec<u64> {
         self.blocks.iter().map(Block::acked).collect()
+    }
+
+    /// Records the reply to the write or zeroing `id` of these blocks.
+    pub(crate) fn write_answered(&mut self, blocks: Range<usize>, id: u64, reply: &Reply) {
+        for block in &mut self.blocks[blocks] {
+            block.busy = false;
+            let at = block.later.iter().rposition(|(of, ..)| *of == id);
+            match (reply, at) {
+                (Reply::Done, Some(at)) => {
+                    block.later[at].2 = true;
+                    self.surely_used |= block.later[at].1 != 0;
+                }
+                (Reply::Failed(WireError::NoSpace), Some(at)) => {
+                    block.later.remove(at);
+                }
+                other => panic!("{other:?}"),
+            }
+        }
     }
 
     /// Records an acknowledged write-intent record without a write.

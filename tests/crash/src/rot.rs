@@ -330,6 +330,7 @@ fn worked(rng: &mut Rng, moment: Moment, redundant: bool) -> (Disk, Vec<BlockDat
     };
     disk = Disk::of(image.flatten(), Lie::Honest);
     let mix = Mix {
+        is_write_through: false,
         no_zero: rng.one_in(2),
         bias: rng.below(5),
         max_completions: 4,

@@ -370,6 +370,7 @@ pub fn run(seed: u64, plan: Plan) -> Tally {
         grows: seed % 3 == 1,
         copies_back: seed % 4 != 3,
         redundant: seed % 5 != 3,
+        is_write_through: seed % 7 == 6,
     };
     let tally = Tally::default();
     let empty = formatted(extent_size);

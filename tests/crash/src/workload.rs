@@ -10,7 +10,7 @@ use kit::content::{BLOCK, SECTORS, block_bytes};
 use kit::ids::{boot, hello, incarnation, replica, volume};
 use store::{Admin, Input, IoId, IoResult, OpenError, OpenOptions, Output, SessionId, Store};
 use types::{Buf, BufMut, Epoch, Era, EraStamp, Instant, REGION, SnapshotId, crc32c};
-use wire::{Reply, Request, Role, WireError};
+use wire::{Durability, Reply, Request, Role, WireError};
 
 use crate::mix::Mix;
 use crate::model::{Lifecycle, Model, Volume};
@@ -27,6 +27,7 @@ const ENABLING: u64 = 0;
 pub(crate) enum Pending {
     Seal,
     Write { first: usize, count: usize, id: u64 },
+    DurableWrite { first: usize, count: usize, id: u64, last: Vec<u64> },
     Flush { last: Vec<u64>, closes_era: Option<EraStamp>, close: bool },
     Read,
     Revert,
@@ -161,6 +162,7 @@ impl Work {
         let mut out = Vec::new();
         // Requests, merges and checkpoints overlap with the cleanup after a deletion or a revert.
         self.store.limit_cleanup(NonZeroUsize::MIN);
+        self.store.set_write_through(self.mix.is_write_through);
         self.store.take(self.now, input, &mut out);
         // Sometimes batch this input with the next. One is sure to follow while I/O is in flight.
         if self.in_flight.is_empty() || !self.rng.one_in(3) {
@@ -268,18 +270,14 @@ impl Work {
                 volume.sealed_epoch = info.epoch.0;
             }
             (Pending::Write { first, count, id }, reply) => {
-                for block in &mut volume.blocks[first..first + count] {
-                    block.busy = false;
-                    let at = block.later.iter().rposition(|(of, ..)| *of == id);
-                    match (&reply, at) {
-                        (Reply::Done, Some(at)) => {
-                            block.later[at].2 = true;
-                            volume.surely_used |= block.later[at].1 != 0;
-                        }
-                        (Reply::Failed(WireError::NoSpace), Some(at)) => {
-                            block.later.remove(at);
-                        }
-                        other => panic!("{other:?}"),
+                volume.write_answered(first..first + count, id, &reply);
+            }
+            (Pending::DurableWrite { first, count, id, mut last }, reply) => {
+                volume.write_answered(first..first + count, id, &reply);
+                if reply == Reply::Done {
+                    last[first..first + count].fill(id);
+                    for (block, last) in volume.blocks.iter_mut().zip(last) {
+                        block.flush(last);
                     }
                 }
             }
@@ -610,8 +608,13 @@ impl Work {
         }
         let data: Buf = data.freeze();
         let crc = crc32c(data.as_slice());
-        let request = Request::Write { offset: first as u64 * BLOCK, data, crc, era };
-        self.send(at, request, Pending::Write { first, count, id }, cut);
+        let request = Request::write(first as u64 * BLOCK, data, crc, era);
+        if !self.mix.is_write_through && !self.rng.one_in(4) {
+            return self.send(at, request, Pending::Write { first, count, id }, cut);
+        }
+        let pending =
+            Pending::DurableWrite { first, count, id, last: self.model.volumes[at].acked() };
+        self.send(at, request.with_durability(Durability::Durable), pending, cut);
     }
 
     fn zero(&mut self, at: usize, cut: &mut dyn FnMut(&Disk, &Model)) {

@@ -15,6 +15,8 @@ fn bugs_with_a_short_window_are_found() {
         (Bug::CopyBackBeforeUnshared, 10, 8),
         (Bug::OverwriteBeforeUnshared, 8, 8),
         (Bug::ReuseBeforeUnmapped, 1, 1),
+        (Bug::DurableBeforeRecord, 1, 1),
+        (Bug::DurableAlone, 6, 7),
     ] {
         plant(Some(bug));
         // A planted bug may make the store panic, which also counts as detection.

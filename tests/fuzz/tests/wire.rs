@@ -15,7 +15,7 @@ fn frames() -> Vec<Frame> {
     let snapshot = SnapshotId::from_bytes([3; 16]);
     let requests = [
         Request::Seal,
-        Request::Write { offset: 8192, data: data.clone(), crc, era },
+        Request::write(8192, data.clone(), crc, era),
         Request::Read { offset: 4096, len: 8192 },
         Request::Flush,
         Request::OrderedFlush,
@@ -51,7 +51,10 @@ fn frames() -> Vec<Frame> {
         Request::Unverified { first: 7 },
         Request::PrepareSnapshot,
         Request::OpeningMark,
-        Request::AnnounceTransfer { snapshot: types::SnapshotId::from_bytes([7; 16]) },
+        Request::AnnounceTransfer {
+            snapshot: types::SnapshotId::from_bytes([7; 16]),
+            target: types::ReplicaId::from_bytes([8; 16]),
+        },
         Request::HashSnapshot { snapshot, offset: 0, len: 1 << 20 },
         Request::Changed { base: SnapshotId::from_bytes([77; 16]), snapshot, first: 9 },
         Request::Allocated { snapshot: Some(snapshot), first: 0, count: 8 },

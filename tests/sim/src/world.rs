@@ -49,7 +49,6 @@ pub struct World {
     pub healing: bool,
     /// All bit rot ever injected.
     pub(crate) corrupted: Vec<crate::faults::Rotten>,
-    /// A read of this offset fails during the current turn of a data thread.
     pub(crate) weak_block: Option<crate::faults::WeakBlock>,
     /// The client of each in-flight request.
     pub(crate) ios: std::collections::BTreeMap<types::IoId, usize>,

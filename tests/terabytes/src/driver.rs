@@ -120,7 +120,7 @@ impl<'a> Driver<'a> {
     pub(crate) fn write_request(&self, offset: u64, blocks: u64, era: Era) -> Request {
         let data = self.zeros.slice(0..(blocks * BLOCK) as usize);
         let crc = self.crcs[blocks as usize - 1];
-        Request::Write { offset, data, crc, era }
+        Request::write(offset, data, crc, era)
     }
 
     /// Allocates all extents of volume `n`, whose `size` is a multiple of 1 GiB.

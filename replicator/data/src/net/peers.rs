@@ -36,6 +36,10 @@ struct Peer {
 }
 
 impl Peer {
+    fn is_idle(&self) -> bool {
+        self.path.is_idle() && self.targets.values().all(|target| target.gate.is_empty())
+    }
+
     /// Moves the requests that their pools' credit allows on to the path.
     fn admit_requests(&mut self, now: Instant) {
         for target in self.targets.values_mut() {
@@ -71,11 +75,13 @@ pub(super) struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// By the owner number of the connection, which `flow` calls its link.
     endpoints: BTreeMap<u64, Endpoint>,
+    /// No peer has a frame waiting or a marker pending. Most turns of the thread then skip them all.
+    is_idle: bool,
 }
 
 impl Peers {
     pub(super) fn new(budget: u64) -> Self {
-        Self { budget, peers: BTreeMap::new(), endpoints: BTreeMap::new() }
+        Self { budget, peers: BTreeMap::new(), endpoints: BTreeMap::new(), is_idle: true }
     }
 
     pub(super) fn add(&mut self, owner: u32, node: NodeId, pool: Option<PoolId>) {
@@ -110,6 +116,7 @@ impl Peers {
     }
 
     pub(super) fn request(&mut self, submission: Submission) {
+        self.is_idle = false;
         if let Some(target) = self.target(submission.link) {
             target.gate.push(submission);
         }
@@ -125,6 +132,7 @@ impl Peers {
     }
 
     pub(super) fn reply(&mut self, cx: &Context, owner: u32, seq: u64, reply: Reply, class: Class) {
+        self.is_idle = false;
         let Some(peer) = self.peer(owner.into()) else { return };
         if matches!(class, Class::Queued(Lane::Bulk | Lane::Background)) {
             peer.busy_until = cx.now().after(BUSY_TIMEOUT);
@@ -164,6 +172,9 @@ impl Peers {
     /// Calls `send` for each fragment whose turn has come, with its connection and with whether it
     /// completes the reply to a request.
     pub(super) fn release(&mut self, cx: &Context, mut send: impl FnMut(u32, Encoded, bool)) {
+        if std::mem::replace(&mut self.is_idle, true) {
+            return;
+        }
         let now = cx.now();
         let interactive = cx.is_interactive();
         let busy_peers = self.peers.values().filter(|peer| now < peer.busy_until).count();
@@ -177,10 +188,14 @@ impl Peers {
                 let signals = Signals { marker, background, interactive, credit };
                 send(link as u32, encoded.fragment(range, signals), answers && last);
             }
+            self.is_idle &= peer.is_idle();
         }
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
+        if self.is_idle {
+            return None;
+        }
         self.peers.values().filter_map(|peer| peer.path.deadline()).min()
     }
 }

@@ -3,7 +3,7 @@
 use crate::context::{Context, Work};
 use engine::{Input, Output, ResyncWindow};
 use flow::{Budgets, FrontendBudget, RebuildBudget};
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use types::{BlockOp, IoId, VolumeId};
 use wire::Request;
 
@@ -25,7 +25,7 @@ impl Shared {
 #[derive(Default)]
 pub(super) struct Share {
     /// The bytes of buffers that each request of a front-end holds or will need.
-    requests: BTreeMap<IoId, u64>,
+    requests: HashMap<IoId, u64, foldhash::fast::FixedState>,
     /// Their sum.
     held: u64,
     /// What the engine was last told.

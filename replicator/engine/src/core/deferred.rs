@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(deferred.reach(0), 0);
         let mut defers = |offset| {
             let data = Buf::zeroed(2 * BLOCK as usize);
-            deferred.defers(&Request::Write { offset, data, crc: 0, era: Era(1) })
+            deferred.defers(&Request::write(offset, data, 0, Era(1)))
         };
         assert!(!defers(0), "reached");
         assert!(!defers(REGION), "not part of the resync");

@@ -1,6 +1,7 @@
 //! The in-flight table. It holds each request from its creation until all replicas have answered
 //! it.
 
+use super::durability::DurableOn;
 use super::mask::Mask;
 use super::purpose::{Io, Kind, Purpose, Requester};
 use core::mem::{replace, take};
@@ -24,6 +25,8 @@ pub struct InFlightRequest {
     acked: Mask,
     nospace: Mask,
     avoid: Mask,
+    durable_on: DurableOn,
+    postponed: Mask,
     rolling_back: bool,
     completed: bool,
     pub notes: Notes,
@@ -112,6 +115,21 @@ impl InFlightRequest {
     /// Members that could not serve this read.
     pub fn avoided(&self) -> Mask {
         self.avoid
+    }
+
+    /// Whether the reply of `member` to this write says that it is durable there (R29).
+    pub fn is_durable_on(&self, member: usize) -> bool {
+        self.durable_on.members.has(member)
+    }
+
+    /// The members that this flush waits for, although it has not been sent to them.
+    pub fn postponed(&self) -> Mask {
+        self.postponed.common(self.waiting)
+    }
+
+    /// The request as `member` gets it.
+    pub(super) fn request_for(&self, member: usize) -> Request {
+        self.request.clone().with_durability(self.durable_on.of(member))
     }
 
     pub fn is_launched(&self) -> bool {
@@ -212,8 +230,19 @@ impl InFlightRequest {
         }
     }
 
-    pub(super) fn mark_resent(&mut self, now: Instant) {
+    pub(super) fn set_durable_on(&mut self, durable_on: DurableOn) {
+        self.durable_on = durable_on;
+    }
+
+    pub(super) fn postpone(&mut self, members: Mask) {
+        self.postponed = members;
+    }
+
+    /// A write that is sent again goes over a new link, whose replica may not know durable writes.
+    pub(super) fn mark_resent(&mut self, now: Instant, member: usize) {
         self.last_sent = now;
+        self.durable_on.members.remove(member);
+        self.postponed.remove(member);
     }
 
     pub(super) fn set_era(&mut self, current: Era) {
@@ -310,6 +339,8 @@ impl InFlightTable {
             acked: Mask::default(),
             nospace: Mask::default(),
             avoid: Mask::default(),
+            durable_on: DurableOn::NONE,
+            postponed: Mask::default(),
             rolling_back: false,
             completed: false,
             notes: Notes::default(),

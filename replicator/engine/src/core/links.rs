@@ -1,7 +1,9 @@
 //! The links to the members, the seal that starts each link (R3), and the leases that replies grant
 //! (R8).
 
+use super::durability::CachedWrites;
 use super::event::{Answer, Outcome};
+use super::in_flight::InFlightRequest;
 use super::mask::Mask;
 use super::member::{Link, Member, ReadBack};
 use super::purpose::Purpose;
@@ -137,9 +139,11 @@ impl Core {
 
     /// Brings up the link of a member that is not an older image.
     fn admit(&mut self, index: usize, info: SealInfo) -> Option<Admission> {
+        let next_seq = self.next_seq();
         let member = &mut self.members[index];
         let id = member.link_id()?;
         member.link = Link::Up { id };
+        member.cached = CachedWrites::unknown(next_seq);
         member.failures = 0;
         member.silent = false;
         member.stalled_since = None;
@@ -234,7 +238,8 @@ impl Core {
         let req = self.in_flight.get_mut(seq).filter(|req| req.expects(index))?;
         member.alive_at = member.alive_at.max(req.sent());
         let trusted_until = req.sent().after(self.lease_length.trusted(req.request()));
-        if let Reply::Pong { stalled_ms, available, .. } = *reply {
+        if let Reply::Pong { stalled_ms, available, cache, .. } = *reply {
+            member.cached.disk = cache;
             member.space_limit = self.unreplicated.space_limit(available);
             let stalled = Duration::from_millis(stalled_ms);
             member.stalled_since = (stalled >= DISK_STALL).then(|| now.before(stalled));
@@ -245,11 +250,8 @@ impl Core {
                 member.late_since = Some(now);
             }
         }
-        if matches!(reply, Reply::Done)
-            && matches!(req.purpose(), Purpose::Foreground(_) | Purpose::EraFlush)
-            && member.is_required()
-        {
-            member.recent.completed(seq, req.request(), next_seq);
+        if matches!(reply, Reply::Done) {
+            record_success(member, req, req.is_durable_on(index), seq, next_seq);
         }
         // The reply to a seal grants no lease, because it may have waited long for an earlier
         // engine's lease to expire. Nor does a replica that may yet turn out to be an older image.
@@ -328,4 +330,33 @@ impl Core {
         self.members[index].disconnect_reason = why;
         self.members[index].failures += 1;
     }
+}
+
+/// Updates what `member` is known to have, and to have on stable storage, after it has completed `req`.
+/// `next_seq` is the number of the next request.
+#[inline]
+fn record_success(
+    member: &mut Member,
+    req: &InFlightRequest,
+    is_durable_write: bool,
+    seq: u64,
+    next_seq: u64,
+) {
+    let syncs = is_durable_write || is_flush(req.request());
+    if syncs {
+        member.cached.synced(seq);
+    } else if req.request().is_change() {
+        member.cached.changed(next_seq);
+    }
+    if matches!(req.purpose(), Purpose::Foreground(_) | Purpose::EraFlush) && member.is_required() {
+        // A durable write covers itself.
+        member.recent.changed(req.request(), if is_durable_write { seq } else { next_seq });
+        if syncs {
+            member.recent.flushed(seq);
+        }
+    }
+}
+
+fn is_flush(request: &Request) -> bool {
+    matches!(request, Request::Flush | Request::OrderedFlush)
 }

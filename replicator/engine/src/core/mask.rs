@@ -8,6 +8,8 @@ pub const MAX_MEMBERS: usize = u16::BITS as usize;
 pub struct Mask(u16);
 
 impl Mask {
+    pub const EMPTY: Self = Self(0);
+
     /// The indices of the `members` that satisfy `predicate`.
     pub(super) fn of<M>(members: &[M], predicate: impl Fn(&M) -> bool) -> Self {
         let mut bits = 0;

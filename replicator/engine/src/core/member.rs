@@ -1,6 +1,7 @@
 //! The engine's view of one replica: its link, its replication state and its lease.
 
 use super::deferred::Deferred;
+use super::durability::CachedWrites;
 use super::recent::RecentChanges;
 use super::unverified::Unverified;
 use crate::api::{IsrChange, LinkId, MemberSpec};
@@ -117,6 +118,7 @@ pub struct Member {
     /// Up to which total demand of all writes it has reported free space.
     pub(super) space_limit: u64,
     pub(super) deferred: Deferred,
+    pub(super) cached: CachedWrites,
     /// Empty unless the member is required.
     pub(super) recent: RecentChanges,
     pub(super) read_back: Option<ReadBack>,
@@ -159,6 +161,7 @@ impl Member {
             caught_up: false,
             space_limit: 0,
             deferred: Deferred::default(),
+            cached: CachedWrites::unknown(0),
             recent: RecentChanges::default(),
             read_back: None,
         }

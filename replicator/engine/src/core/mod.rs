@@ -12,8 +12,10 @@
 
 mod bus;
 mod deferred;
+mod durability;
 mod era;
 mod event;
+mod flush_predictor;
 mod in_flight;
 mod isr_mark;
 mod leases;

@@ -38,7 +38,7 @@ pub(super) struct Confirmed {
     pub offset: u64,
     pub len: u64,
     pub content: Content,
-    /// Requests from this sequence number on were sent after the confirmation.
+    /// A flush or durable write from this sequence number on makes it durable.
     next_seq: u64,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct RecentChanges {
     writes: VecDeque<Confirmed>,
     /// Kept apart, so that a trim of unused space does not displace the writes.
     zeroings: VecDeque<Confirmed>,
-    /// The sequence number of the latest flush that the member has completed.
+    /// The sequence number of the latest flush or durable write that the member has completed.
     flush: u64,
 }
 
@@ -68,22 +68,24 @@ impl RecentChanges {
         self.retain(|change| change.offset >= end || change.offset + change.len <= offset);
     }
 
-    /// Records that the member has completed request `seq`. The next request will get `next_seq`.
+    /// Records that the member has completed the flush or durable write `seq`.
+    pub fn flushed(&mut self, seq: u64) {
+        self.flush = self.flush.max(seq);
+    }
+
+    /// Records that the member has completed `request`, which a flush from `next_seq` on covers.
     #[inline]
-    pub fn completed(&mut self, seq: u64, request: &Request, next_seq: u64) {
+    pub fn changed(&mut self, request: &Request, next_seq: u64) {
         let (list, change) = match *request {
-            Request::Write { offset, ref data, crc, .. } => {
+            Request::Write { offset, ref data, ref crc, .. } => {
                 let len = data.len() as u64;
+                let crc = crc.whole();
                 (&mut self.writes, Confirmed { offset, len, content: Content::Data(crc), next_seq })
             }
             Request::Discard { offset, len, .. } | Request::WriteZeroes { offset, len, .. } => {
                 // A zeroing may cover the whole volume, so only its start is read back.
                 let len = len.min(HASH_BLOCK);
                 (&mut self.zeroings, Confirmed { offset, len, content: Content::Zeros, next_seq })
-            }
-            Request::Flush | Request::OrderedFlush => {
-                self.flush = self.flush.max(seq);
-                return;
             }
             _ => return,
         };

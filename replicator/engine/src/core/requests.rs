@@ -1,12 +1,13 @@
 //! Sends requests. This decides which members receive a request, whose answers are required, and
 //! which era a write belongs to.
 
+use super::durability::FlushPlan;
 use super::era::EraRequest;
 use super::event::{Answer, Outcome};
 use super::in_flight::InFlightRequest;
 use super::mask::Mask;
 use super::member::Member;
-use super::purpose::{Io, Kind, LockOwner, Purpose, Requester};
+use super::purpose::{Io, Kind, LockOwner, Purpose};
 use super::state::{Core, Outputs};
 use crate::api::Output;
 use types::{Era, EraStamp, Instant};
@@ -63,9 +64,12 @@ impl Core {
         let now = self.now();
         let waiting = self.which(Member::is_required);
         let mut extra = self.which(Member::receives);
-        let Some(req) = self.in_flight.get_mut(seq).filter(|req| !req.is_part()) else {
-            return false;
-        };
+        let Some(req) = self.in_flight.get(seq).filter(|req| !req.is_part()) else { return false };
+        let is_write = matches!(req.request(), Request::Write { .. });
+        let fua = matches!(req.io(), Some(Io { kind: Kind::Mutation { fua: true, .. }, .. }));
+        let durable_on = self.plan_write(is_write, fua);
+        let Some(req) = self.in_flight.get_mut(seq) else { return false };
+        req.set_durable_on(durable_on);
         for target in extra.iter() {
             if self.members[target].deferred.defers(req.request()) {
                 extra.remove(target);
@@ -78,14 +82,18 @@ impl Core {
         true
     }
 
-    /// Sends a flush to all required members. It covers the writes completed so far (R29).
-    pub fn launch_flush(&mut self, requester: Requester, arrived: Instant) {
-        self.count_flush();
-        let kind = Kind::Flush { covers: self.completed_writes() };
+    /// Starts the flush `io` as planned (R29), and returns its sequence number.
+    pub fn launch_flush(&mut self, io: Io, arrived: Instant, plan: FlushPlan) -> u64 {
+        let now = self.now();
         let request =
             if self.has_unreplicated_writes() { Request::OrderedFlush } else { Request::Flush };
-        let seq = self.open(Io { requester, kind }, request, arrived);
-        self.launch(seq, self.which(Member::is_required));
+        let seq = self.open(io, request, arrived);
+        if let Some(req) = self.in_flight.get_mut(seq) {
+            req.launch(now, plan.send.with(plan.postpone), Mask::default());
+            req.postpone(plan.postpone);
+            send(seq, req, plan.send, &mut self.members, &mut self.out);
+        }
+        seq
     }
 
     pub(super) fn launch(&mut self, seq: u64, to: Mask) {
@@ -99,7 +107,7 @@ impl Core {
     pub fn resend(&mut self, seq: u64, member: usize) {
         let now = self.now();
         let Some(req) = self.in_flight.get_mut(seq) else { return };
-        req.mark_resent(now);
+        req.mark_resent(now, member);
         send(seq, req, Mask::one(member), &mut self.members, &mut self.out);
     }
 
@@ -192,7 +200,7 @@ fn send(seq: u64, req: &InFlightRequest, to: Mask, members: &mut [Member], out: 
             out.emit(Output::Send {
                 link,
                 seq,
-                request: req.request().clone(),
+                request: req.request_for(index),
                 background: req.purpose().is_background(),
             });
         }

@@ -1,6 +1,7 @@
 //! The [`Core`] struct, with its clock, phase, outputs and flush accounting.
 
 use super::era::Eras;
+use super::flush_predictor::FlushPredictor;
 use super::in_flight::InFlightTable;
 use super::leases::LeaseLength;
 use super::lock::IntervalLock;
@@ -68,6 +69,7 @@ pub struct Core {
     write_back: bool,
     /// Whether the user has flushed a write, and so knows that the device has a volatile cache.
     user_flushes: bool,
+    pub(super) flush_predictor: FlushPredictor,
     pub(super) lease_length: LeaseLength,
     pub(super) unreplicated: Unreplicated,
     pub(super) out: Outputs,
@@ -108,6 +110,7 @@ impl Core {
             reverting: false,
             write_back: false,
             user_flushes: false,
+            flush_predictor: FlushPredictor::default(),
             unreplicated: Unreplicated::default(),
             out: Outputs(Vec::new()),
             members: config.members.iter().cloned().map(Member::new).collect(),
@@ -240,7 +243,8 @@ impl Core {
 
     /// Records a flush of the user. One before any write does not count, because the kernel sends it
     /// when it sets up a loop device.
-    pub(super) fn count_flush(&mut self) {
+    pub fn count_flush(&mut self) {
+        self.flush_predictor.flushed();
         self.user_flushes |= self.completed_writes > 1;
     }
 

@@ -5,7 +5,7 @@
 //! its range lock until they have answered as well.
 
 use super::state::Foreground;
-use super::{read, rollback, write};
+use super::{flush, read, rollback, write};
 use crate::core::{Context, Event, Io, Kind, Requester};
 use types::Instant;
 use types::plant::{Bug, planted};
@@ -35,6 +35,9 @@ pub fn replied(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: usiz
                 finish_if_done(cx, seq, io);
             } else if local && core.try_write_back(seq) {
                 acknowledge(cx, io, arrived);
+            }
+            if let Requester::WriteBack(_) = io.requester {
+                flush::write_confirmed(cx, member);
             }
         }
         // An acknowledged write cannot be rolled back. It waits until the member has left the ISR.
@@ -67,7 +70,7 @@ pub fn unanswered(cx: &mut impl Context<Foreground>, seq: u64, io: Io, member: u
 
 /// Completes the request once all required members have answered, and removes it once the resync
 /// targets have too.
-fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
+pub(super) fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     let (own, core) = cx.split();
     let Some(req) = core.in_flight_mut(seq).filter(|req| req.is_answered()) else { return };
     if req.is_completed() {
@@ -103,7 +106,7 @@ fn finish_if_done(cx: &mut impl Context<Foreground>, seq: u64, io: Io) {
     write::finish(cx, seq);
 }
 
-fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
+pub(super) fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
     // The write was acknowledged early, and has now reached all members (R28).
     if let Requester::WriteBack(position) = io.requester {
         return cx.replicated(position);
@@ -116,7 +119,7 @@ fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: Instant) {
             }
             // A FUA write is a write and then a flush, whose completion answers the requester.
             if fua {
-                return cx.launch_flush(io.requester, arrived);
+                return flush::begin(cx, io.requester, arrived);
             }
             cx.own().writes.done += 1;
         }

@@ -14,6 +14,7 @@
 
 mod acknowledge;
 mod deferred_reads;
+mod flush;
 mod partial;
 mod read;
 mod rollback;

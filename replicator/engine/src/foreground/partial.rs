@@ -31,7 +31,7 @@ pub(super) fn begin(
     let start = offset - offset % BLOCK;
     let io = Io { requester, kind: Kind::Mutation { start, end: start + BLOCK, fua } };
     // The checksum is computed later, over the whole block.
-    let request = Request::Write { offset, data, crc: 0, era: Era(0) };
+    let request = Request::write(offset, data, 0, Era(0));
     if planted(Bug::RmwWithoutLock) {
         let now = cx.now();
         let seq = cx.open(io, request, now);
@@ -69,7 +69,7 @@ pub fn block_read(cx: &mut impl Context<Foreground>, seq: u64, old: BlockResult)
         Request::WriteZeroes { offset: start, len: BLOCK, era }
     } else {
         let crc = crc32c(data.as_slice());
-        Request::Write { offset: start, data, crc, era }
+        Request::write(start, data, crc, era)
     };
     req.notes.part = Some(Box::new(req.widen(whole)));
     if planted(Bug::RmwWithoutLock) {

@@ -70,7 +70,7 @@ pub fn old_content_read(cx: &mut impl Context<Foreground>, seq: u64, answer: Ans
             if to.is_empty() {
                 return done(cx, seq);
             }
-            let request = Request::Write { offset, data, crc, era };
+            let request = Request::write(offset, data, crc, era);
             cx.send_to_all(to, Purpose::RollbackWrite { write: seq }, request);
         }
         // This member cannot supply the old data, so it must leave and resync. Try another one that

@@ -35,6 +35,8 @@ pub(super) struct DeferredRead {
 pub(super) struct Writes {
     /// Writes that hold their range lock and wait for a snapshot to end.
     pub held: Vec<u64>,
+    /// Flushes that may be waiting for replies to durable writes.
+    pub postponed_flushes: Vec<u64>,
     /// Bytes of acknowledged writes that are still outstanding at resync targets.
     pub backlog: u64,
     pub done: u64,

@@ -11,15 +11,14 @@
 //! As on any disk, a failed request may have changed some of its own sectors, but no others.
 
 use super::state::Foreground;
-use super::{partial, read, write};
+use super::{flush, partial, read, write};
 use crate::api::LostAction;
 use crate::core::{Context, Io, Kind, Phase, Requester};
 use core::ops::Range;
 use types::{
-    BLOCK, BlockOp, BlockResult, Buf, Era, IoError, MAX_IO, crc32c, in_blocks, in_bounds,
-    in_sectors,
+    BLOCK, BlockOp, BlockResult, Buf, Era, IoError, MAX_IO, in_blocks, in_bounds, in_sectors,
 };
-use wire::Request;
+use wire::{BlockCrcs, Checksum, Durability, Request};
 
 /// Starts `op`. `requester` gets exactly one result.
 pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: BlockOp) {
@@ -32,14 +31,11 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
     let fua =
         matches!(op, BlockOp::Write { fua: true, .. } | BlockOp::WriteZeroes { fua: true, .. });
     let (start, len, request) = match op {
-        BlockOp::Flush => return write::flush(cx, requester),
+        BlockOp::Flush => return flush::submit(cx, requester),
         BlockOp::Allocation { offset, len } => return read::allocation(cx, requester, offset, len),
         BlockOp::Read { offset, len } => (offset, u64::from(len), Request::Read { offset, len }),
         BlockOp::Write { offset, data, .. } => {
-            let len = data.len() as u64;
-            // The only checksum of the payload, computed before it is sent anywhere (R15).
-            let crc = crc32c(data.as_slice());
-            (offset, len, Request::Write { offset, data, crc, era })
+            (offset, data.len() as u64, checksummed(offset, data))
         }
         BlockOp::Discard { offset, len } => (offset, len, Request::Discard { offset, len, era }),
         BlockOp::WriteZeroes { offset, len, .. } => {
@@ -57,6 +53,16 @@ pub fn submit(cx: &mut impl Context<Foreground>, requester: Requester, op: Block
     } else {
         write::begin(cx, Io { requester, kind: Kind::Mutation { start, end, fua } }, request);
     }
+}
+
+/// A write with the only checksums of its payload, which are computed before it is sent anywhere (R15).
+/// One with a partial block is split first, and gets none.
+fn checksummed(offset: u64, data: Buf) -> Request {
+    if !(data.len() as u64).is_multiple_of(BLOCK) {
+        return Request::write(offset, data, 0, Era(0));
+    }
+    let crc = Checksum::Blocks(BlockCrcs::of(data.as_slice()));
+    Request::Write { offset, data, crc, era: Era(0), durability: Durability::Cached }
 }
 
 /// Whether the request or its reply carries data, which limits its length to [`MAX_IO`].

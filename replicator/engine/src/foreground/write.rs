@@ -1,4 +1,4 @@
-//! Launches writes and flushes. A write may first have to wait for its range lock, for a snapshot
+//! Launches writes. A write may first have to wait for its range lock, for a snapshot
 //! to end, or for free space.
 
 use super::read;
@@ -40,16 +40,6 @@ pub fn release(cx: &mut impl Context<Foreground>) {
     for seq in take(&mut cx.own().writes.held) {
         launch(cx, seq);
     }
-}
-
-pub(super) fn flush(cx: &mut impl Context<Foreground>, requester: Requester) {
-    // Nothing has been written since the last successful flush (R29).
-    if cx.is_flushed() && cx.leases_held() {
-        cx.own().writes.flushes_done += 1;
-        return cx.complete(requester, Ok(None));
-    }
-    let now = cx.now();
-    cx.launch_flush(requester, now);
 }
 
 /// Removes a completed request once the resync targets have answered it too.
@@ -116,5 +106,6 @@ pub fn fail_waiting_writes(cx: &mut impl Context<Foreground>, error: IoError) {
 pub fn abandon(cx: &mut impl Context<Foreground>, error: IoError) {
     cx.own().writes.backlog = 0;
     cx.own().writes.held.clear();
+    cx.own().writes.postponed_flushes.clear();
     fail_waiting_writes(cx, error);
 }

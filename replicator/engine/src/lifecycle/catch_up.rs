@@ -37,7 +37,7 @@ impl CatchUp {
             (Some(Request::Read { offset, len }), Outcome::Replied(Reply::Data { data, crc }))
                 if data.len() == len as usize && core.member(self.target).is_up() =>
             {
-                let write = Request::Write { offset, data, crc, era: core.era() };
+                let write = Request::write(offset, data, crc, core.era());
                 core.send_to(self.target, Purpose::CatchUp, write);
             }
             (Some(Request::Write { .. }), Outcome::Replied(Reply::Done)) => self.remaining -= 1,

@@ -120,6 +120,11 @@ impl Host {
         self.drive.submit(self.now, id, operation, latency);
     }
 
+    /// Changes what the store believes, until the process ends. The disk keeps its cache.
+    pub(super) fn set_write_through(&mut self, is_write_through: bool) {
+        self.store.set_write_through(is_write_through);
+    }
+
     pub(super) fn take_outputs(&mut self) -> Vec<Output> {
         core::mem::take(&mut self.outbox)
     }

@@ -68,7 +68,7 @@ impl Pool {
     fn write(&mut self, link: u64) {
         let data: Buf =
             types::BufMut::with_len(if link == DATABASE { 8192 } else { BULK }).freeze();
-        self.submit(link, Request::Write { offset: 0, data, crc: 0, era: Era(1) });
+        self.submit(link, Request::write(0, data, 0, Era(1)));
     }
 
     fn start_writers(&mut self, count: u64) {

@@ -100,11 +100,25 @@ fn a_deep_queue_of_small_requests_is_bulk_work() {
 fn a_read_overtakes_the_writeback_of_its_own_volume() {
     let gate = &mut Gate::default();
     let data = types::Buf::copy_of(&[0; 8192]);
-    let write = Request::Write { offset: 0, data, crc: 0, era: Era(1) };
+    let write = Request::write(0, data, 0, Era(1));
     push(gate, 1, vec![write; 200].into_iter().chain([SMALL]));
     assert!(passing(gate, 0).contains(&(1, 201)));
     assert!(!gate.answered(Instant(0), 1, 9).unwrap().is_interactive());
     assert!(gate.answered(Instant(0), 1, 201).unwrap().is_interactive());
+}
+
+#[test]
+fn commits_without_a_flush_stay_interactive() {
+    let gate = &mut Gate::default();
+    let write = Request::write(0, types::Buf::zeroed(8192), 0, Era(1));
+    push(gate, 1, [SMALL]);
+    assert_eq!(serve(gate, 1), [1]);
+    for seq in 2..200 {
+        let request = write.clone().with_durability(wire::Durability::Commit);
+        gate.push(crate::Submission { link: 1, seq, request, background: false });
+        assert_eq!(passing(gate, 0), [(1, seq)]);
+        assert!(gate.answered(Instant(0), 1, seq).unwrap().is_interactive(), "{seq}");
+    }
 }
 
 #[test]

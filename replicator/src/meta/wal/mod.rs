@@ -22,6 +22,7 @@ use frame::Kind;
 use hostio::media::is_damage;
 use metadata::{
     CodecError, HardState, LogBatch, LogContents, LogEntry, LogSnapshot, LogStore, StoreError,
+    Versions,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -140,13 +141,19 @@ fn encoded<T: Serialize>(kind: Kind, sequence: u64, value: &T) -> Result<Vec<u8>
 }
 
 impl Wal {
-    /// Opens the log in `dir`, or bootstraps it with `bootstrap` if the directory was never used.
+    /// Opens the log in `dir`, or bootstraps it with `bootstrap` if the directory was never used. A log
+    /// whose cluster version is not among `versions` is refused before anything is written (R33).
     pub(super) fn open(
-        dir: &Path,
+        path: &Path,
         identity: Identity,
+        versions: Versions,
         bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
     ) -> Result<(Self, LogContents), MetaError> {
-        Self::open_in(RealDirectory::lock(dir)?, identity, bootstrap)
+        let check = |contents: &LogContents| {
+            let checked = versions.check_encoded(&contents.snapshot.state);
+            checked.map_err(|error| MetaError::Driver { dir: path.into(), source: error.into() })
+        };
+        Self::open_checked(RealDirectory::lock(path)?, identity, check, bootstrap)
     }
 
     /// Replaces a log that is lost or damaged with [`LogContents::lost`].
@@ -205,6 +212,16 @@ impl<D: Directory> Wal<D> {
         identity: Identity,
         bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
     ) -> Result<(Self, LogContents), MetaError> {
+        Self::open_checked(dir, identity, |_| Ok(()), bootstrap)
+    }
+
+    /// Like [`Self::open_in`]. If `check` refuses the contents, nothing has been written.
+    fn open_checked(
+        dir: D,
+        identity: Identity,
+        check: impl FnOnce(&LogContents) -> Result<(), MetaError>,
+        bootstrap: impl FnOnce() -> Result<LogContents, MetaError>,
+    ) -> Result<(Self, LogContents), MetaError> {
         let mut repaired = Vec::new();
         let identity_file = Self::read_identity(&dir, identity);
         let is_intact = matches!(identity_file, Ok(true));
@@ -224,6 +241,7 @@ impl<D: Directory> Wal<D> {
             }
             None => bootstrap()?,
         };
+        check(&contents)?;
         // Rewrite the log even if it exists. Data that an earlier process failed to sync may be
         // only in the page cache, and a second sync of that file would wrongly report it as durable
         // (R13).

@@ -3,8 +3,9 @@
 use super::frame::{Damage, HEADER, encode, scan};
 use super::*;
 use crate::meta::scrub::SharedWal;
-use metadata::Membership;
+use metadata::{ClusterVersion, Membership};
 use std::fs::{self, OpenOptions};
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use tempfile::TempDir;
 use uuid::Uuid;
@@ -25,6 +26,10 @@ fn batch(first: u64, count: u64, term: u64) -> LogBatch {
     }
 }
 
+/// The states of these tests are arbitrary bytes.
+const ANY_VERSION: Versions =
+    Versions { oldest: ClusterVersion(0), newest: ClusterVersion(u32::MAX) };
+
 fn bootstrap() -> LogContents {
     let membership = Membership { voters: [NodeId(1)].into(), ..Membership::default() };
     LogContents {
@@ -35,7 +40,7 @@ fn bootstrap() -> LogContents {
 }
 
 fn open(dir: &Path) -> Result<(Wal, LogContents), MetaError> {
-    Wal::open(dir, identity(), || Ok(bootstrap()))
+    Wal::open(dir, identity(), ANY_VERSION, || Ok(bootstrap()))
 }
 
 fn indices(contents: &LogContents) -> Vec<(u64, u64)> {
@@ -212,17 +217,17 @@ fn directory_belongs_to_one_node_of_one_cluster() {
     drop(open(dir.path()).unwrap());
     for (cluster, node) in [(1, 2), (2, 1)] {
         let other = Identity { cluster: ClusterId(Uuid::from_u128(cluster)), node: NodeId(node) };
-        let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
+        let refused = Wal::open(dir.path(), other, ANY_VERSION, || Ok(bootstrap()));
         assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
         // Also when only the log is left.
         fs::rename(dir.path().join(IDENTITY), dir.path().join("away")).unwrap();
-        let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
+        let refused = Wal::open(dir.path(), other, ANY_VERSION, || Ok(bootstrap()));
         assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
         fs::rename(dir.path().join("away"), dir.path().join(IDENTITY)).unwrap();
     }
     fs::write(dir.path().join(IDENTITY), b"node 1").unwrap();
     let other = Identity { node: NodeId(2), ..identity() };
-    let refused = Wal::open(dir.path(), other, || Ok(bootstrap()));
+    let refused = Wal::open(dir.path(), other, ANY_VERSION, || Ok(bootstrap()));
     assert!(matches!(refused, Err(MetaError::Foreign { .. })), "{refused:?}");
     // Killed between the log and the identity: it is written again.
     fs::remove_file(dir.path().join(IDENTITY)).unwrap();
@@ -423,4 +428,20 @@ fn rollback_leaves_no_outdated_mirror() {
     fs::remove_file(&path).unwrap();
     fs::write(&path, bytes).unwrap();
     assert_eq!(open(dir.path()).unwrap().1.entries.len(), 21);
+}
+
+#[test]
+fn log_of_an_older_release_is_refused_untouched() {
+    let dir = TempDir::new().unwrap();
+    let mut old = bootstrap();
+    let state = metadata::State { version: ClusterVersion(2), ..Default::default() };
+    old.snapshot.state = metadata::encode(&state).unwrap();
+    Wal::write_log(&RealDirectory::lock(dir.path()).unwrap(), identity(), &old).unwrap();
+    let before = std::fs::metadata(dir.path().join(LOG)).unwrap();
+
+    let refused = Wal::open(dir.path(), identity(), Versions::SUPPORTED, || Ok(bootstrap()));
+    assert!(matches!(refused, Err(MetaError::Driver { .. })));
+    let after = std::fs::metadata(dir.path().join(LOG)).unwrap();
+    assert_eq!(before.ino(), after.ino());
+    assert!(!dir.path().join(IDENTITY).exists());
 }

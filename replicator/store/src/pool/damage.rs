@@ -3,9 +3,12 @@
 use types::{BLOCK, Buf, BufMut, EngineInstance, Instant, REGION, crc32c};
 
 use super::Pool;
+use super::io::InFlight;
 use super::io::{Io, Purpose};
 use super::scrub::{Parts, Scrub};
+use super::writes::DataWrite;
 use crate::api::{Event, Output};
+use crate::format::checksum_page::UNKNOWN;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::ReplicaIndex;
 use crate::format::lost::mark_lost;
@@ -89,7 +92,12 @@ impl Pool {
         let marker = marker.freeze();
         self.log_redirected(index, offset, &marker, &BlockCrcs::of(marker.as_slice()));
         // With a matching checksum, the marker would be served as data.
-        self.write_in_place(op, index, offset, &marker, &BlockCrcs::unknown(), out)
+        let crcs = &BlockCrcs::single(UNKNOWN);
+        self.write_in_place(
+            DataWrite { op, index, offset, data: &marker, crcs },
+            InFlight::write,
+            out,
+        )
     }
 }
 

@@ -17,7 +17,6 @@ mod checksums;
 mod cleanup;
 mod completion;
 mod damage;
-mod flush_predictor;
 mod growth;
 mod holes;
 mod io;
@@ -32,6 +31,7 @@ mod suspects;
 mod sync;
 mod unverified;
 mod write_out;
+mod writes;
 
 use std::ops::Range;
 
@@ -57,9 +57,10 @@ use self::suspects::Suspects;
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
 use self::write_out::{Reason, WriteOut};
+pub(crate) use self::writes::DataWrite;
 use crate::api::{IoId, IoResult, Output, PoolFeature, PoolStats};
 use crate::format::checksum_page::known;
-use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
+use crate::format::crcs::ZEROS_CRC;
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex, Version};
 use crate::format::lost::MarkerSecret;
 use crate::format::record::Change;
@@ -100,6 +101,8 @@ pub(crate) struct Pool {
     dense: Vec<FamilyExtent>,
     /// See [`Self::expect_merges`].
     expects_merges: bool,
+    /// See [`crate::Store::set_write_through`].
+    is_write_through: bool,
 }
 
 /// Construction and queries.
@@ -140,6 +143,7 @@ impl Pool {
             wasteful: Vec::new(),
             dense: Vec::new(),
             expects_merges: false,
+            is_write_through: false,
         }
     }
 
@@ -312,11 +316,6 @@ impl Pool {
         self.syncs.write_finished(index);
     }
 
-    /// Feeds the replica's flush predictor.
-    pub(crate) fn flush_arrived(&mut self, index: ReplicaIndex) {
-        self.syncs.flush_arrived(index);
-    }
-
     /// Whether all finished writes of a replica are durable.
     pub(crate) fn is_synced(&self, index: ReplicaIndex) -> bool {
         !self.syncs.is_needed(index)
@@ -385,51 +384,6 @@ impl Pool {
                 self.commit(index, &Change::MapSparse { logical, physical });
             }
         }
-    }
-
-    /// Submits `data` for volume offset `offset`, whose extents must all be allocated. Physically
-    /// adjacent extents share one write. `crcs` are the checksums of `data`. Returns the number of
-    /// writes.
-    pub(crate) fn write(
-        &mut self,
-        op: Key,
-        index: ReplicaIndex,
-        offset: u64,
-        data: &Buf,
-        crcs: &BlockCrcs,
-        out: &mut Vec<Output>,
-    ) -> u32 {
-        self.log_redirected(index, offset, data, crcs);
-        self.write_in_place(op, index, offset, data, crcs, out)
-    }
-
-    /// The part of [`Self::write`] that follows the records of redirected blocks.
-    fn write_in_place(
-        &mut self,
-        op: Key,
-        index: ReplicaIndex,
-        offset: u64,
-        data: &Buf,
-        crcs: &BlockCrcs,
-        out: &mut Vec<Output>,
-    ) -> u32 {
-        let all = data.len() as u64;
-        let mut done = 0;
-        let mut writes = 0;
-        while done < all
-            && let Some(span) = self.state().span(index, None, offset + done, all - done)
-        {
-            let Span { offset: at, len } = span;
-            let data = data.slice(done as usize..(done + len) as usize);
-            self.space.pin(span);
-            self.checksums.write_begins(span);
-            let of = (index, offset + done);
-            let io = Io::Write { op, offset: at, crcs: crcs.part(done..done + len), of };
-            out.push(self.ios.write(io, at, data));
-            done += len;
-            writes += 1;
-        }
-        writes
     }
 
     /// Reads and verifies `span`, which starts `at` bytes into request `op`.

@@ -1,5 +1,5 @@
-//! Flush requests (R29). A flush is answered after a sync that started after the replica's last
-//! finished write.
+//! Flush requests and the end of durable writes (R29). A flush is answered after a sync that started
+//! after the replica's last finished write.
 
 use types::plant::{Bug, planted};
 use wire::Reply;
@@ -38,15 +38,38 @@ impl Flushes {
         self.ordered.push((sessions.begin(caller, OpKind::Flush), sessions.writes(caller.replica)));
     }
 
-    /// Starts the ordered flushes whose writes have all been answered.
+    /// Answers a write whose disk writes have ended. A durable one that still needs a sync goes on as a flush.
+    pub(super) fn write_ended(
+        &mut self,
+        pool: &mut Pool,
+        sessions: &mut Sessions,
+        key: Key,
+        out: &mut Vec<Output>,
+    ) {
+        let Some(op) = sessions.op(key) else { return };
+        let index = op.replica();
+        let needs_sync = op.kind().is_durable_write()
+            && (op.needs_sync() || !pool.is_synced(index) && !planted(Bug::DurableAlone));
+        if !needs_sync || !sessions.is_awaited(key) {
+            return sessions.finish(pool, key, Reply::Done, out);
+        }
+        sessions.continue_as_flush(pool, key, out);
+        // The other writes of the same commit would otherwise need a second sync.
+        self.ordered.push((key, sessions.cached_writes(index)));
+    }
+
+    /// Starts the ordered flushes whose writes have all ended.
     pub(super) fn release(
         &mut self,
         pool: &mut Pool,
         sessions: &mut Sessions,
         out: &mut Vec<Output>,
     ) {
+        if self.ordered.is_empty() {
+            return;
+        }
         let due = self.ordered.extract_if(.., |(_, writes)| {
-            while writes.last().is_some_and(|write| sessions.op(*write).is_none()) {
+            while writes.last().is_some_and(|write| has_ended(sessions, *write)) {
                 writes.pop();
             }
             writes.is_empty() || planted(Bug::FlushOvertakesWrites)
@@ -58,7 +81,6 @@ impl Flushes {
 
     fn start(&mut self, pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
         let Some(index) = sessions.op(key).map(Op::replica) else { return };
-        pool.flush_arrived(index);
         // R9: a replica whose host rebooted rejoins the ISR after a flush. If the resync wrote
         // nothing to it, the in-use mark for the current boot has to be set here.
         let rebooted = pool.state()[index].attrs().in_use.is_some_and(|boot| boot != pool.boot());
@@ -88,4 +110,8 @@ impl Flushes {
             sessions.finish(pool, key, Reply::Done, out);
         }
     }
+}
+
+fn has_ended(sessions: &Sessions, write: Key) -> bool {
+    sessions.op(write).is_none_or(|op| !op.kind().mutates())
 }

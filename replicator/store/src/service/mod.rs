@@ -28,7 +28,7 @@ mod write;
 mod zeroes;
 
 use types::{BLOCK, EraStamp};
-use wire::{Reply, Request, SyncPoint, WireError};
+use wire::{Durability, Reply, Request, SyncPoint, WireError};
 
 use self::dirty::DirtyBitmaps;
 use self::flush::Flushes;
@@ -152,12 +152,14 @@ impl Service {
             self.merges.abort_copy_backs(pool, replica.family(), offset);
         }
         match request {
-            Request::Write { offset, data, crc, era } => {
+            Request::Write { offset, data, crc, era, durability } => {
                 let stamp = stamp(era);
                 let crcs = write::check_data(replica, offset, &data, crc, stamp)?;
                 self.dirty.written(caller.replica, offset..offset + data.len() as u64);
                 let content = Content::Data(data, crcs);
-                let key = sessions.begin(caller, OpKind::Write { offset, content, stamp });
+                let is_durable = durability != Durability::Cached;
+                let key =
+                    sessions.begin(caller, OpKind::Write { offset, content, stamp, is_durable });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::MarkLost { offset, era } => {
@@ -165,8 +167,9 @@ impl Service {
                 write::check(replica, "lost block", offset, BLOCK, stamp)?;
                 self.dirty.written(caller.replica, offset..offset + BLOCK);
                 self.opening_marks.forget(replica.attrs().replica);
-                let key =
-                    sessions.begin(caller, OpKind::Write { offset, content: Content::Lost, stamp });
+                let kind =
+                    OpKind::Write { offset, content: Content::Lost, stamp, is_durable: false };
+                let key = sessions.begin(caller, kind);
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
             }
             Request::Check { snapshot, base, offset, len, trust } => {
@@ -231,13 +234,16 @@ impl Service {
                 self.dirty.remove_replica(caller.replica);
             }
             Request::Close { clean } => barrier::close(pool, sessions, caller, clean, out)?,
-            Request::MarkIsr(mark) => isr_mark::store(pool, sessions, caller, mark, out)?,
+            Request::MarkIsr(mark) => {
+                self.opening_marks.marked(replica.attrs().replica, mark);
+                isr_mark::store(pool, sessions, caller, mark, out)?
+            }
             Request::OpeningMark => {
                 let mark = self.opening_marks.get(replica.attrs().replica);
                 sessions.reply(pool, caller, Reply::Mark(mark), out);
             }
-            Request::AnnounceTransfer { snapshot } => {
-                self.opening_marks.transfer_begins(replica.attrs().replica, snapshot);
+            Request::AnnounceTransfer { snapshot, target } => {
+                self.opening_marks.transfer_begins(replica.attrs().replica, snapshot, target);
                 sessions.reply(pool, caller, Reply::Done, out);
             }
             Request::Seal => {
@@ -248,7 +254,8 @@ impl Service {
                 sessions.set_lease(caller, lease);
                 let available = pool.space().available(pool.state(), caller.replica);
                 let suspect = pool.suspects(caller.replica).next();
-                let pong = Reply::Pong { stalled_ms: pool.stalled_ms(), available, suspect };
+                let cache = pool.disk_cache();
+                let pong = Reply::Pong { stalled_ms: pool.stalled_ms(), available, suspect, cache };
                 sessions.reply(pool, caller, pong, out);
             }
             Request::Snapshots => sessions.reply(pool, caller, query::snapshots(replica), out),
@@ -292,7 +299,12 @@ impl Service {
             self.merges.note_use();
         }
         match completion {
-            Completion::Write { op } => write::ended(pool, sessions, op, out),
+            Completion::Write { op: key } => {
+                if let Some(op) = sessions.op_mut(key) {
+                    op.io_ended();
+                }
+                self.advance(pool, key, out);
+            }
             Completion::Read { op, at, verdict } => {
                 read::ended(pool, sessions, op, at, verdict, out)
             }
@@ -333,7 +345,9 @@ impl Service {
         let Some(op) = sessions.op(key) else { return };
         match op.kind() {
             OpKind::Write { .. } | OpKind::Zeroes { .. } if !sessions.is_waiting(key) => {
-                write::try_finish(pool, sessions, key, out)
+                if write::has_ended(pool, sessions, key) {
+                    flushes.write_ended(pool, sessions, key, out);
+                }
             }
             OpKind::Write { .. } => write::start(pool, sessions, merges, streams, key, out),
             OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),

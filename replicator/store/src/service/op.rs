@@ -14,6 +14,8 @@ pub(super) enum OpKind {
         offset: u64,
         content: Content,
         stamp: EraStamp,
+        /// See [`wire::Durability::Durable`].
+        is_durable: bool,
     },
     /// Discard and write-zeroes.
     Zeroes {
@@ -119,6 +121,10 @@ impl OpKind {
         }
     }
 
+    pub(super) fn is_durable_write(&self) -> bool {
+        matches!(self, Self::Write { is_durable: true, .. })
+    }
+
     /// Whether the request may access extents that its replica shares with others.
     pub(super) fn uses_shared_extents(&self) -> bool {
         matches!(self, Self::Read { .. } | Self::Hash { .. } | Self::Check(_) | Self::Repair(_))
@@ -137,11 +143,14 @@ pub(super) struct Op {
     io: u32,
     record: RecordSeq,
     error: Option<WireError>,
+    /// It changes the head's data, and only a sync makes that durable.
+    needs_sync: bool,
 }
 
 impl Op {
     pub(super) fn new(replica: ReplicaIndex, kind: OpKind) -> Self {
-        Self { replica, kind, io: 0, record: RecordSeq::NONE, error: None }
+        let needs_sync = kind.mutates();
+        Self { replica, kind, io: 0, record: RecordSeq::NONE, error: None, needs_sync }
     }
 
     pub(super) fn replica(&self) -> ReplicaIndex {
@@ -176,6 +185,21 @@ impl Op {
 
     pub(super) fn answer_after(&mut self, record: RecordSeq) {
         self.record = record;
+    }
+
+    pub(super) fn needs_sync(&self) -> bool {
+        self.needs_sync
+    }
+
+    /// Records that the request's own disk writes make it durable.
+    pub(super) fn set_forced(&mut self) {
+        self.needs_sync = false;
+    }
+
+    /// Turns a write whose disk writes have ended into a flush.
+    pub(super) fn become_flush(&mut self) {
+        self.kind = OpKind::Flush;
+        self.needs_sync = false;
     }
 
     /// The error to reply with, if any.

@@ -8,7 +8,7 @@
 //!
 //! - *This replica's block is as it was at the crash, and the others had it.* Not after a revert or the marker of a
 //!   lost block. Nor if the device lives on, because a write that only this replica had may be flushed later.
-//! - *The others still have it.* Not once a resync has taken one of them back to an older snapshot.
+//! - *The others still have it.* Not once a resync has taken one of them back to an older snapshot, or may have.
 
 use std::collections::BTreeMap;
 
@@ -60,10 +60,24 @@ impl OpeningMarks {
         }
     }
 
-    /// Called before a former member is overwritten with `snapshot` of `replica`. A later snapshot shares every
-    /// block without a checksum with the head, and so takes none of them back in time.
-    pub(super) fn transfer_begins(&mut self, replica: ReplicaId, snapshot: SnapshotId) {
-        if self.0.get(&replica).is_some_and(|opening| opening.snapshots.contains(&snapshot)) {
+    /// Called before `target` is overwritten with `snapshot` of `replica`. A later snapshot shares every block
+    /// without a checksum with the head, and so takes none of them back in time.
+    pub(super) fn transfer_begins(
+        &mut self,
+        replica: ReplicaId,
+        snapshot: SnapshotId,
+        target: ReplicaId,
+    ) {
+        let Some(opening) = self.0.get(&replica) else { return };
+        if opening.mark.lists(target) && opening.snapshots.contains(&snapshot) {
+            self.forget(replica);
+        }
+    }
+
+    /// Called when `replica` is sent `mark`. A mark without it shows that it has been outside the ISR, where it is
+    /// not told of transfers.
+    pub(super) fn marked(&mut self, replica: ReplicaId, mark: IsrMark) {
+        if !mark.lists(replica) {
             self.forget(replica);
         }
     }

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use types::plant::{Bug, planted};
 use types::{Buf, EraStamp, MAX_IO, REGION, in_bounds};
-use wire::{Reply, WireError};
+use wire::{Checksum, Reply, WireError};
 
 use super::merge::Merges;
 use super::op::{Content, OpKind};
@@ -20,7 +20,7 @@ use super::streams::Streams;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
-use crate::pool::{Demand, Grant, Pool, RecordSeq, Waiter};
+use crate::pool::{DataWrite, Demand, Grant, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
 
@@ -62,13 +62,13 @@ pub(super) fn check(
     Ok(())
 }
 
-/// Like [`check`], and also verifies the payload's CRC (R15). Returns the per-block checksums from
-/// that pass, for the checksum table.
+/// Like [`check`], and also verifies a payload that has crossed the network (R15). Returns its per-block
+/// checksums, for the checksum table.
 pub(super) fn check_data(
     replica: &ReplicaState,
     offset: u64,
     data: &Buf,
-    crc: u32,
+    checksum: Checksum,
     stamp: EraStamp,
 ) -> Result<BlockCrcs, WireError> {
     let len = data.len() as u64;
@@ -76,6 +76,10 @@ pub(super) fn check_data(
         return Err(invalid("offset or length of a write"));
     }
     check(replica, "write", offset, len, stamp)?;
+    let crc = match checksum {
+        Checksum::Blocks(crcs) => return Ok(crcs),
+        Checksum::Whole(crc) => crc,
+    };
     let crcs = BlockCrcs::of(data.as_slice());
     if crcs.whole() != crc {
         return Err(WireError::Checksum { offset });
@@ -106,7 +110,7 @@ pub(super) fn start(
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Write { offset, ref content, stamp } = *op.kind() else { return };
+    let OpKind::Write { offset, ref content, stamp, is_durable } = *op.kind() else { return };
     let index = op.replica();
     let content = content.clone();
     let end = offset + content.bytes();
@@ -133,7 +137,14 @@ pub(super) fn start(
         Readiness::Waiting | Readiness::Refused => return,
     }
     let writes = match &content {
-        Content::Data(data, crcs) => pool.write(key, index, offset, data, crcs, out),
+        Content::Data(data, crcs) => {
+            let write = DataWrite { op: key, index, offset, data, crcs };
+            if is_durable {
+                write_durably(pool, sessions, write, out)
+            } else {
+                pool.write(write, out)
+            }
+        }
         Content::Lost => pool.write_lost(key, index, offset, out),
     };
     let logical_range = pool.state().layout().logical_range(offset, end);
@@ -143,6 +154,20 @@ pub(super) fn start(
         pool.last_map(index, logical_range)
     };
     submitted(pool, sessions, key, writes, record);
+}
+
+/// Submits the data of a durable write, and returns the number of disk writes.
+fn write_durably(
+    pool: &mut Pool,
+    sessions: &mut Sessions,
+    write: DataWrite<'_>,
+    out: &mut Vec<Output>,
+) -> u32 {
+    let started = pool.write_durably(write, out);
+    if let Some(op) = sessions.op_mut(write.op).filter(|_| started.is_sufficient) {
+        op.set_forced();
+    }
+    started.writes
 }
 
 /// Prepares the byte ranges `parts` for writing. No two of them may share a logical extent.
@@ -261,23 +286,9 @@ pub(super) fn submitted(
     }
 }
 
-/// One of the request's disk writes completed.
-pub(super) fn ended(pool: &mut Pool, sessions: &mut Sessions, key: Key, out: &mut Vec<Output>) {
-    let Some(op) = sessions.op_mut(key) else { return };
-    op.io_ended();
-    try_finish(pool, sessions, key, out);
-}
-
-/// Answers a request that was [`submitted`], if nothing is left to wait for.
-pub(super) fn try_finish(
-    pool: &mut Pool,
-    sessions: &mut Sessions,
-    key: Key,
-    out: &mut Vec<Output>,
-) {
-    if sessions.op(key).is_some_and(|op| op.io() == 0 && pool.journal().is_written(op.record())) {
-        sessions.finish(pool, key, Reply::Done, out);
-    }
+/// Whether a request that was [`submitted`] has no disk write and no record left to wait for.
+pub(super) fn has_ended(pool: &Pool, sessions: &Sessions, key: Key) -> bool {
+    sessions.op(key).is_some_and(|op| op.io() == 0 && pool.journal().is_written(op.record()))
 }
 
 /// Sets write-intent records without writing data, for ranges that a resync found identical.

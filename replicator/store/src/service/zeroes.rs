@@ -26,7 +26,7 @@ use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
 use crate::format::record::Change;
-use crate::pool::{Pool, RecordSeq, Waiter};
+use crate::pool::{DataWrite, Pool, RecordSeq, Waiter};
 use crate::slab::Key;
 
 /// A byte range, divided at the boundaries of logical extents. Each range may be empty, but none is
@@ -113,7 +113,9 @@ pub(super) fn start(
     let record = unmap_record.max(pool.last_map(index, logical_range));
     write::submitted(pool, sessions, key, writes, record);
     // Without a disk write and without an unwritten record, nothing would wake the request.
-    write::try_finish(pool, sessions, key, out);
+    if write::has_ended(pool, sessions, key) {
+        sessions.finish(pool, key, Reply::Done, out);
+    }
 }
 
 /// The regions in which the head maps an extent of `logical_range`, ascending.
@@ -185,7 +187,10 @@ fn write_zeros(
     for part in parts {
         let zeros = Buf::zeroed((part.end - part.start) as usize);
         let crcs = BlockCrcs::of(zeros.as_slice());
-        writes += pool.write(key, index, part.start, &zeros, &crcs, out);
+        writes += pool.write(
+            DataWrite { op: key, index, offset: part.start, data: &zeros, crcs: &crcs },
+            out,
+        );
     }
     writes
 }

@@ -319,7 +319,7 @@ fn malformed_requests_are_refused() {
 #[test]
 fn payload_corrupted_in_transit_is_refused() {
     let (mut node, session) = node();
-    let request = Request::Write { offset: 8192, data: filled(4096, 1), crc: 1, era: Era(1) };
+    let request = Request::write(8192, filled(4096, 1), 1, Era(1));
     let refused = Reply::Failed(WireError::Checksum { offset: 8192 });
     assert_eq!(node.ask(session, request), refused);
     assert_eq!(node.read(session, 8192, 4096), filled(4096, 0));

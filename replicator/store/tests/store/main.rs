@@ -15,6 +15,7 @@ mod differences;
 mod dirty;
 mod disk;
 mod disk_errors;
+mod durable_writes;
 mod faults;
 mod growth;
 mod io;

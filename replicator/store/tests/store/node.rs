@@ -408,7 +408,7 @@ impl Node {
 
 pub fn write(offset: u64, data: Buf, era: u32) -> Request {
     let crc = crc32c(data.as_slice());
-    Request::Write { offset, data, crc, era: Era(era) }
+    Request::write(offset, data, crc, Era(era))
 }
 
 pub fn filled(len: u64, byte: u8) -> Buf {

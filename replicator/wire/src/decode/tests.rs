@@ -41,8 +41,8 @@ fn samples() -> Vec<Frame> {
     let snapshot = SnapshotId::from_bytes([13; 16]);
     let requests = [
         Request::Seal,
-        Request::Write { offset: 4096, data: data.slice(0..4096), crc: 77, era },
-        Request::Write { offset: 1 << 20, data: data.clone(), crc, era },
+        Request::write(4096, data.slice(0..4096), 77, era),
+        Request::write(1 << 20, data.clone(), crc, era),
         Request::Read { offset: 8192, len: 4096 },
         Request::Flush,
         Request::OrderedFlush,
@@ -79,7 +79,12 @@ fn samples() -> Vec<Frame> {
     let replies = [
         Reply::Sealed(info),
         Reply::Done,
-        Reply::Pong { stalled_ms: 7000, available: 1 << 40, suspect: None },
+        Reply::Pong {
+            stalled_ms: 7000,
+            available: 1 << 40,
+            suspect: None,
+            cache: DiskCache::Unknown,
+        },
         Reply::Dirty {
             since: Some(SyncPoint { epoch: Epoch(3), number: 12 }),
             regions: vec![(1, u64::MAX - 1), (9, 2)],
@@ -261,8 +266,13 @@ fn checks_and_repairs_decode() {
         Request::Differences { snapshot, base: None, first: 9 },
         Request::Differences { snapshot: None, base: snapshot, first: 9 },
         Request::PrepareSnapshot,
+        Request::write(0, Buf::zeroed(4096), 1, Era(1)).with_durability(Durability::Durable),
+        Request::write(0, Buf::zeroed(4096), 1, Era(1)).with_durability(Durability::Commit),
         Request::OpeningMark,
-        Request::AnnounceTransfer { snapshot: SnapshotId::from_bytes([7; 16]) },
+        Request::AnnounceTransfer {
+            snapshot: SnapshotId::from_bytes([7; 16]),
+            target: types::ReplicaId::from_bytes([8; 16]),
+        },
     ];
     let digest = Digest { crc: 5, hash: u64::MAX - 1 };
     let blocks = vec![
@@ -277,8 +287,12 @@ fn checks_and_repairs_decode() {
     frames.extend(
         [blocks, Vec::new()].map(|blocks| Frame::Reply { seq: 1, reply: Reply::Blocks(blocks) }),
     );
-    for suspect in [Some(0), Some(9)] {
-        let reply = Reply::Pong { stalled_ms: 0, available: 0, suspect };
+    for (suspect, cache) in [
+        (Some(0), DiskCache::Unknown),
+        (Some(9), DiskCache::WriteBack),
+        (None, DiskCache::WriteThrough),
+    ] {
+        let reply = Reply::Pong { stalled_ms: 0, available: 0, suspect, cache };
         frames.push(Frame::Reply { seq: 1, reply });
     }
     let bytes: Vec<u8> = frames.iter().flat_map(bytes_of).collect();

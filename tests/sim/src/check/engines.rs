@@ -183,6 +183,7 @@ impl World {
             Output::Propose { version, change: IsrChange::Shrink(remove), .. }
                 if self.checks.isr.version(volume) == Some(*version) =>
             {
+                self.checks.isr.shrinks.entry((volume, version.next())).or_insert(self.now);
                 self.watch_shrink(n, volume, epoch, remove);
             }
             Output::Resynced { replica, .. } => self.watch_resynced(n, volume, epoch, *replica),

@@ -169,11 +169,10 @@ impl World {
         }
         if none_left {
             // Could an intact member have been kept?
-            let since = if activated {
-                granted.saturating_sub(FAULT_WINDOW)
-            } else {
-                now.saturating_sub(FAULT_WINDOW)
-            };
+            // Without a quorum, a shrink may be committed long after the engine has decided on it.
+            let proposed = self.checks.isr.shrinks.get(&(record.volume, record.isr_version));
+            let decided = if activated { granted } else { proposed.copied().unwrap_or(now) };
+            let since = decided.saturating_sub(FAULT_WINDOW);
             let removed = |replica: &ReplicaId| {
                 record.replicas.get(replica).is_none_or(|r| r.state == ReplicaState::Deleting)
             };

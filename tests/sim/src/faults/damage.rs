@@ -2,6 +2,7 @@
 //! whichever replicas they hit, so a block can be lost for real.
 
 use super::{Rotten, WeakBlock};
+use crate::clock::MS;
 use crate::drive::DiskId;
 use crate::node::Node;
 use crate::plan::Theme;
@@ -109,14 +110,22 @@ impl World {
         self.weak_block = self.disks(n).find_map(|at| {
             let place = self.store(at)?.locate(replica, None, offset)??;
             // The store repeats a failed read once, block by block.
-            Some(WeakBlock { disk: at, offset: place.offset, failures: 2 })
+            Some(WeakBlock {
+                disk: at,
+                offset: place.offset,
+                failures: 2,
+                until: self.now + 50 * MS,
+            })
         });
     }
 
     /// Whether the read that starts at `offset` of a disk meets the weak block, and so must fail.
     pub(crate) fn meets_weak_block(&mut self, at: DiskId, offset: u64) -> bool {
         let weak = self.weak_block.take_if(|weak| weak.disk == at && weak.offset == offset);
-        let Some(weak) = weak else { return false };
+        // The read that it was meant for may never have reached the disk.
+        let Some(weak) = weak.filter(|weak| self.now < weak.until && !self.healing) else {
+            return false;
+        };
         self.weak_block =
             (weak.failures > 1).then(|| WeakBlock { failures: weak.failures - 1, ..weak });
         true

@@ -1,5 +1,6 @@
 //! The record of injected bit rot.
 
+use crate::clock::Time;
 use crate::drive::DiskId;
 use types::Buf;
 
@@ -21,4 +22,6 @@ pub struct WeakBlock {
     pub offset: u64,
     /// How many more reads fail.
     pub failures: u32,
+    /// No read fails from this time on.
+    pub until: Time,
 }

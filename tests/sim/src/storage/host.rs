@@ -7,6 +7,7 @@ use data::{OpenPool, PoolDevice, PoolError};
 use hostio::Fd;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use store::{OpenError, Store};
 use tokio::sync::oneshot;
@@ -68,6 +69,8 @@ impl Gauge for DiskHandle {
 struct Device {
     fd: Fd,
     boot_file: BootFile,
+    /// How often its cache mode has been asked for.
+    queries: AtomicU64,
 }
 
 impl PoolDevice for Device {
@@ -77,6 +80,11 @@ impl PoolDevice for Device {
 
     fn may_zero_range(&self) -> bool {
         true
+    }
+
+    /// The answer changes every so often, but the disk always has a cache: no promise may depend on it.
+    fn is_write_through(&self) -> bool {
+        self.queries.fetch_add(1, Ordering::Relaxed) % 64 < 32
     }
 
     fn forget_boot(&self) {
@@ -115,7 +123,8 @@ impl Storage for Host {
         let disk = self.disk(path)?;
         let mut store = disk.call(|answer| Request::Open { pool, boot, answer }).await?;
         let boot_file = self.boot_files[disk.number].clone();
-        let device = Device { fd: Fd::new(new_descriptor()), boot_file };
+        let device =
+            Device { fd: Fd::new(new_descriptor()), boot_file, queries: AtomicU64::new(0) };
         Ok(RecoveredPool {
             stats: store.stats(),
             gauge: Arc::new(disk),

@@ -431,7 +431,7 @@ impl RegionCopy {
                 let whole = range.len() == data.len();
                 let data = data.slice(range);
                 let crc = if whole { crc } else { crc32c(data.as_slice()) };
-                Request::Write { offset, data, crc, era: core.era() }
+                Request::write(offset, data, crc, core.era())
             };
             self.send(core, to, request);
         }

@@ -2,9 +2,9 @@
 //! snapshots that it is missing, oldest first (R26), and then the live volume (the head).
 //!
 //! ```text
-//!        ┌───────────────── next snapshot ─────────────────┐
-//!        ▼                                                 │
-//! ListingSnapshots ──▶ Listing ──▶ Copying ──▶ Taking ─────┘
+//!        ┌────────────────────────── next snapshot ───────────────────────┐
+//!        ▼                                                                │
+//! ListingSnapshots ──▶ Announcing ──▶ Listing ──▶ Copying ──▶ Taking ─────┘
 //!        │ none is missing
 //!        └──▶ Draining ──▶ Listing ──▶ Copying (the head)
 //! ```
@@ -25,7 +25,7 @@ use super::queue::Queue;
 use super::rounds::Rounds;
 use super::what_to_copy::{self, Baseline, Span, contains};
 use crate::api::ResyncWindow;
-use crate::core::{Answer, Core, Lacks, Outcome, Purpose, ResyncStep};
+use crate::core::{Answer, Core, Lacks, Member, Outcome, Purpose, ResyncStep};
 use core::ops::Range;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
@@ -69,6 +69,10 @@ enum Stage {
     ListingSnapshots {
         of_source: Option<Vec<StoredSnapshot>>,
         of_target: Option<Vec<StoredSnapshot>>,
+    },
+    /// This many in-sync members have yet to confirm that they know of the transfer.
+    Announcing {
+        unanswered: u32,
     },
     /// The target is taking a snapshot of its current contents.
     Taking,
@@ -242,7 +246,14 @@ impl Run {
                 self.list_snapshots(core);
                 Next::Wait
             }
-            (Some(Request::AnnounceTransfer { .. }), Reply::Done) => Next::Wait,
+            (Some(Request::AnnounceTransfer { .. }), Reply::Done) => {
+                match &mut self.stage {
+                    Stage::Announcing { unanswered: 1 } => self.list(core),
+                    Stage::Announcing { unanswered } => *unanswered -= 1,
+                    _ => {}
+                }
+                Next::Wait
+            }
             (Some(Request::Snapshots), Reply::Snapshots(held)) => {
                 self.snapshots_listed(core, answer.member, held)
             }
@@ -365,24 +376,30 @@ impl Run {
             let all = of_source.iter().map(|held| held.snapshot);
             self.rounds.transfer_begins(missing.snapshot, all, self.carried_over);
             core.set_outrun(self.pass.target, self.rounds.is_outrun());
-            self.announce_transfer(core, missing.snapshot);
-            self.list(core);
-            return Next::Wait;
+            return self.announce_transfer(core, missing.snapshot);
         }
         self.turn_to_head(core);
         Next::Drain
     }
 
-    /// The replies need not be awaited: each request precedes those of the transfer on its link.
-    fn announce_transfer(&self, core: &mut Core, snapshot: SnapshotId) {
-        if core.member(self.pass.target).spec.is_new {
-            return;
+    /// Tells every member that may be a source later on, before the target's blocks may go back in time.
+    fn announce_transfer(&mut self, core: &mut Core, snapshot: SnapshotId) -> Next {
+        let spec = &core.member(self.pass.target).spec;
+        let target = spec.replica;
+        let told = core.which(|m| m.is_required() && m.info.is_none_or(|info| info.opening_mark));
+        if spec.is_new || told.is_empty() {
+            self.list(core);
+            return Next::Wait;
         }
-        let sources = core.which(|m| m.is_source() && m.info.is_some_and(|info| info.opening_mark));
-        for member in sources.iter() {
+        if !told.without(core.which(Member::is_up)).is_empty() {
+            return Next::Abandon("an in-sync replica is disconnected".into());
+        }
+        self.stage = Stage::Announcing { unanswered: told.len() };
+        for member in told.iter() {
             let step = ResyncStep::Snapshots { run: self.pass.run };
-            self.send_to(core, member, step, Request::AnnounceTransfer { snapshot });
+            self.send_to(core, member, step, Request::AnnounceTransfer { snapshot, target });
         }
+        Next::Wait
     }
 
     fn list(&mut self, core: &mut Core) {

@@ -46,7 +46,8 @@ fn formatted(size: u64) -> Image {
 
 pub(in crate::tests) fn write_request(block: u64, value: u64, era: Era) -> Request {
     let data = payload(value, 1);
-    Request::Write { offset: block * BLOCK, crc: crc32c(data.as_slice()), data, era }
+    let crc = crc32c(data.as_slice());
+    Request::write(block * BLOCK, data, crc, era)
 }
 
 /// The replica and its relatives.

@@ -333,6 +333,13 @@ impl Sessions {
         self.keys(|Pending { op, .. }| op.replica() == index && op.kind().mutates())
     }
 
+    /// The replica's running writes that have not asked to be durable.
+    pub(super) fn cached_writes(&self, index: ReplicaIndex) -> Vec<Key> {
+        self.keys(|Pending { op, submitted, .. }| {
+            *submitted && op.replica() == index && op.needs_sync() && !op.kind().is_durable_write()
+        })
+    }
+
     /// Whether any request has disk I/O in flight.
     pub(super) fn has_io(&self) -> bool {
         self.pending.iter().any(|(_, pending)| pending.submitted || pending.op.io() > 0)
@@ -433,6 +440,21 @@ impl Sessions {
         }
     }
 
+    /// Ends a write without answering it, and lets it go on as a flush that has just arrived.
+    pub(super) fn continue_as_flush(&mut self, pool: &mut Pool, key: Key, out: &mut Vec<Output>) {
+        let Some(pending) = self.pending.get_mut(key) else { return };
+        let index = pending.op.replica();
+        if pending.op.needs_sync() {
+            pool.write_finished(index);
+        }
+        pending.op.become_flush();
+        pending.submitted = false;
+        if let Some(replica) = self.replicas.get_mut(&index) {
+            replica.submitted -= 1;
+        }
+        self.try_seal(pool, index, out);
+    }
+
     /// Completes a request with `reply`, or with the error that it encountered.
     pub(super) fn finish(
         &mut self,
@@ -448,7 +470,7 @@ impl Sessions {
         let Some(replica) = self.replicas.get_mut(&index) else { return };
         if pending.submitted {
             replica.submitted -= 1;
-            if pending.op.kind().mutates() {
+            if pending.op.needs_sync() {
                 pool.write_finished(index);
             }
         }

@@ -119,8 +119,10 @@ fn the_mark_of_a_crash_is_remembered_until_a_block_changes_without_a_checksum() 
         (both, Request::MarkIsr(types::IsrMark::new(types::Epoch(2), 1, [replica(1)])), both),
         (both, Request::MarkLost { offset: 0, era }, none),
         (both, Request::Revert { snapshot: id(1), era }, none),
-        (both, Request::AnnounceTransfer { snapshot: id(1) }, none),
-        (both, Request::AnnounceTransfer { snapshot: id(2) }, both),
+        (both, Request::AnnounceTransfer { snapshot: id(1), target: replica(2) }, none),
+        (both, Request::AnnounceTransfer { snapshot: id(1), target: replica(3) }, both),
+        (both, Request::MarkIsr(types::IsrMark::new(types::Epoch(2), 1, [replica(2)])), none),
+        (both, Request::AnnounceTransfer { snapshot: id(2), target: replica(2) }, both),
         // It was the target of a resync.
         (only_other, Request::Ping { lease: types::LEASE }, none),
     ];

@@ -42,6 +42,8 @@ pub struct Isr {
     pub(super) applied: u64,
     pub(super) volumes: BTreeMap<VolumeId, Known>,
     pub(super) disks: BTreeMap<ReplicaId, DiskId>,
+    /// When an engine first asked to drop a member, by the version that the ISR would then get.
+    pub(in crate::check) shrinks: BTreeMap<(VolumeId, IsrVersion), Time>,
     power_lost: BTreeMap<DiskId, Time>,
     pub(super) resynced: BTreeMap<ReplicaId, Time>,
     /// Replicas whose disk failed, and when. They never count as in sync again (R13).

@@ -1,15 +1,15 @@
-//! Predicts a replica's flushes, so that the disk can sync while the write's reply and the
-//! following flush are still on the network (docs/decisions/tuning.md). A wrong prediction costs
-//! one extra sync, and correctness never depends on it.
+//! Predicts the user's flushes, so that the write before one can be made durable at once, and the flush
+//! needs no message (docs/decisions/0133-durable-writes.md). A wrong prediction makes one write wait for a
+//! sync, and correctness never depends on it.
 
-/// The number of correct predictions required before a sync is started speculatively.
+/// The number of correct predictions required before one is acted on.
 const MIN_CONFIDENCE: u8 = 3;
 /// With this cap and [`MISS_PENALTY`], one irregular flush does not stop the predictions, but two
 /// in short succession do.
 const MAX_CONFIDENCE: u8 = 6;
 const MISS_PENALTY: u8 = 3;
 
-/// Learns how many writes a replica receives between two flushes.
+/// Learns how many writes the user sends between two flushes.
 #[derive(Debug, Default)]
 pub(super) struct FlushPredictor {
     writes: u32,
@@ -18,11 +18,16 @@ pub(super) struct FlushPredictor {
 }
 
 impl FlushPredictor {
-    /// Counts a finished write, and returns whether a flush is expected now. True at most once
+    /// Counts a write, and returns whether a flush is expected after it. True at most once
     /// between two flushes.
     pub(super) fn written(&mut self) -> bool {
         self.writes = self.writes.saturating_add(1);
         self.confidence >= MIN_CONFIDENCE && self.writes == self.usual
+    }
+
+    /// Whether the last write was the first one after a flush.
+    pub(super) fn follows_flush(&self) -> bool {
+        self.writes == 1 && self.usual > 0
     }
 
     pub(super) fn flushed(&mut self) {

@@ -1,8 +1,7 @@
 //! Returns the space that a filesystem has freed to the pools, in small steps.
 //!
 //! The `discard` mount option is not used. It makes every deletion wait for every replica, however
-//! small the range, and a range smaller than an extent is overwritten with zeros instead of being
-//! freed.
+//! small the range, and a range smaller than an extent is zeroed instead of being freed.
 
 use crate::maintenance::{Job, Staged};
 use core::sync::atomic::{AtomicBool, Ordering};

@@ -409,6 +409,7 @@ pub fn features(version: ClusterVersion) -> impl Iterator<Item = PoolFeature> {
     let all = [
         (ClusterVersion::FIRST, PoolFeature::CopyBack),
         (ClusterVersion::LAST_COPY, PoolFeature::RedundantJournal),
+        (ClusterVersion::LAST_COPY, PoolFeature::ZeroMarks),
     ];
     all.into_iter().filter(move |(since, _)| *since <= version).map(|(_, feature)| feature)
 }

@@ -6,13 +6,14 @@
 mod tests;
 
 use crate::capacity::{self, Pools, Reservations, Shortage};
-use crate::family::{Family, Seed, arriving};
+use crate::family::{Family, Seed, arriving, in_sync};
 use crate::paths::BrokenPaths;
 use crate::snapshot::readable_replicas;
 use core::cell::Cell;
 use metadata::placement::{PlacementError, Request, eligible, place, shortfalls};
 use metadata::{
-    Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, Snapshot, State, Volume,
+    ClusterVersion, Command, Lifecycle, Location, PoolMode, Replica, ReplicaState, Snapshot, State,
+    Volume,
 };
 use std::collections::BTreeSet;
 use types::{ErrorCode, NodeId, SnapshotId, VolumeId, format_size};
@@ -266,6 +267,9 @@ impl<'s> Targets<'s> {
     /// snapshot unless they are nearly full, and only the others receive `data`. If it chooses none of them, it
     /// appends one in which the volume is served until its replicas have been built.
     ///
+    /// While the snapshot's volume is being rebuilt, the other pools are left out, because the clone would become a
+    /// full copy there. The leader adds those replicas later, from a seed ([`crate::family`]).
+    ///
     /// # Errors
     /// [`Refusal`], also if the snapshot is unreachable.
     pub fn place_clone(
@@ -292,8 +296,20 @@ impl<'s> Targets<'s> {
         let mut chosen = place(false).or_else(|_| place(true))?;
         if !chosen.iter().any(|at| sources.contains(at)) {
             chosen.push(temporary);
+        } else if self.will_offer_seed(snapshot) {
+            // Only the creation knows the node that a pinned volume must have its first replica on.
+            let pinned = chosen.first().copied().filter(|_| request.pinned);
+            chosen.retain(|at| sources.contains(at) || Some(*at) == pinned);
         }
         Ok(chosen)
+    }
+
+    /// Whether `snapshot` is about to be copied to another pool, or will be unless a replica returns.
+    fn will_offer_seed(&self, snapshot: &Snapshot) -> bool {
+        let Some(source) = self.state.volumes.get(&snapshot.volume) else { return false };
+        let is_degraded = in_sync(self.state, source).count() < source.repl as usize;
+        self.state.version >= ClusterVersion::LAST_COPY
+            && (is_degraded || arriving(self.state, source).next().is_some())
     }
 
     /// The pool for another replica of `volume`, outside the zones of `apart_from` if possible.

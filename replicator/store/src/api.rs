@@ -137,6 +137,8 @@ pub enum PoolFeature {
     CopyBack = 1,
     /// The log and the checkpoint survive the loss of any one block.
     RedundantJournal = 2,
+    /// Blocks of a shared extent are zeroed by a mark in the extent map, which takes no extent.
+    ZeroMarks = 4,
 }
 
 /// A kind of metadata in a pool.

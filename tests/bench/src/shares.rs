@@ -31,7 +31,9 @@ struct Case {
 
 fn cases(arguments: &Arguments) -> [Case; 3] {
     let Arguments { mib, files, .. } = *arguments;
-    let write = format!("dd if=/dev/zero of=large bs=1M count={mib} conv=fsync status=none");
+    // Zeros would never reach the disk (R24).
+    let write =
+        format!("yes | dd of=large bs=1M count={mib} iflag=fullblock conv=fsync status=none");
     let read = "dd if=large of=/dev/null bs=1M status=none".to_owned();
     let small = format!(
         "for n in $(seq {files}); do printf %4096s >small-$n; done; cat small-* >/dev/null; rm small-*"

@@ -17,7 +17,7 @@ pub struct Mix {
     pub grows: bool,
     /// The pool gets [`PoolFeature::CopyBack`] at some point.
     pub copies_back: bool,
-    /// The pool gets [`PoolFeature::RedundantJournal`] at some point.
+    /// The pool gets the features of cluster version 4, each at some point.
     pub redundant: bool,
     /// All writes are durable ones, and the store is told that the disk has no cache. It has one nevertheless.
     pub is_write_through: bool,
@@ -29,6 +29,7 @@ impl Mix {
         match rng.below(20) {
             0 if self.copies_back => Some(PoolFeature::CopyBack),
             1 if self.redundant => Some(PoolFeature::RedundantJournal),
+            2 if self.redundant => Some(PoolFeature::ZeroMarks),
             _ => None,
         }
     }

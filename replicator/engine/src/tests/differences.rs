@@ -139,3 +139,42 @@ fn seed_that_the_source_lacks_is_compared_by_hashes() {
     assert_eq!(world.replicas[1].link.bytes_written(), SNAPSHOTS * DIRTY_CHUNK);
     assert_eq!(world.replicas[1].value(SIZE / BLOCK - 1), 0);
 }
+
+/// The holes begin and end inside the chunks that a resync copies.
+#[test]
+fn trim_under_a_snapshot_takes_no_space_on_a_replica_that_is_resynced() {
+    for is_new in [false, true] {
+        let mut world = World::new(7, 2, if is_new { &[0] } else { &[0, 1] });
+        if is_new {
+            world.kill(1, false);
+        }
+        let slot = world.attach(0, if is_new { &[1] } else { &[] });
+        world.run(ms(500));
+        for block in (0..FILLED / BLOCK).step_by(128) {
+            world.write(slot, block, 128, false);
+        }
+        world.run(ms(50));
+        world.snapshot(slot);
+        world.run(ms(100));
+        if !is_new {
+            world.kill(1, false);
+        }
+        for offset in (BLOCK..FILLED).step_by(EXTENT as usize) {
+            world.io(slot, BlockOp::Discard { offset, len: 32 << 10 });
+        }
+        world.run(ms(4000));
+        assert_eq!(world.isr(), [0]);
+        world.revive(1);
+        if is_new {
+            world.step(slot, Input::Stop);
+            world.run(ms(500));
+            world.attach(0, &[]);
+        }
+        world.run(ms(6000));
+        assert_eq!(world.isr(), [0, 1]);
+        world.assert_identical();
+        for replica in &world.replicas {
+            assert_eq!(replica.info().allocated, FILLED, "is_new: {is_new}");
+        }
+    }
+}

@@ -14,6 +14,7 @@ use crate::state::{
     Attachment, BANDWIDTH_LIMITS, IOPS_LIMITS, Lifecycle, Limits, Replica, ReplicaState, Snapshot,
     SnapshotState, Source, State, Volume,
 };
+use crate::version::ClusterVersion;
 use crate::words::{FsType, PoolClass};
 use std::collections::{BTreeMap, BTreeSet};
 use types::{BootId, Epoch, IsrVersion, MAX_VOLUME, REGION, ReplicaId, VolumeId};
@@ -195,7 +196,11 @@ impl Change {
         // One extra replica is accepted if it alone has the snapshot. It leaves after the rebuild.
         let temporary =
             replicas.get(spec.repl as usize).filter(|new| isr.iter().eq([&new.replica]));
-        if replicas.len() != spec.repl as usize + usize::from(temporary.is_some()) {
+        // A clone may leave replicas to the leader, which adds them once they can share their data.
+        let is_partial = state.version >= ClusterVersion::LAST_COPY
+            && snapshot.is_some()
+            && (1..spec.repl as usize).contains(&replicas.len());
+        if !is_partial && replicas.len() != spec.repl as usize + usize::from(temporary.is_some()) {
             return Err(invalid("replicas", replicas.len(), format!("exactly {}", spec.repl)));
         }
         if isr.is_empty() {

@@ -14,7 +14,8 @@ use crate::snapshot;
 use crate::targets::Targets;
 use crate::testing::{Cluster, ENGINE, location};
 use core::time::Duration;
-use metadata::{Command, Constraints, NewReplica, PoolMode};
+use metadata::placement::Request;
+use metadata::{Command, Constraints, NewReplica, PoolMode, Source};
 use std::collections::{BTreeMap, BTreeSet};
 use store::{FamilyInfo, ReplicaInfo, Usage};
 use types::{Epoch, InSync, Incarnation, Instant, IsrMark, NodeId, ReplicaId};
@@ -245,6 +246,61 @@ impl World {
             self.cluster.done(Command::ShrinkIsr { volume, epoch, isr_version, remove });
         }
     }
+}
+
+#[test]
+fn clone_that_is_created_during_a_rebuild_shares_like_the_others() {
+    let mut world = World::new(&[1, 2]);
+    let original = world.rebuild_first();
+    let source = world.cluster.state.replica(original).unwrap().0.volume;
+    let snapshot = world.take_hidden_snapshot(source);
+    let pools = world.pools();
+    let broken = BrokenPaths::new();
+    let state = world.cluster.state.clone();
+    let request = Request { size: 2 << 30, repl: 2, ..Request::default() };
+    let targets = Targets::new(&state, &pools, &broken);
+    let chosen = targets.place_clone(request.clone(), &state.snapshots[&snapshot], None).unwrap();
+    let replicas = Vec::from_iter(chosen.iter().map(|at| world.new_replica(at.node.0)));
+    let volume = VolumeId(Uuid::from_u128(VOLUMES + 1));
+    let create = Command::CreateVolume {
+        volume,
+        name: "clone".into(),
+        size: 2 << 30,
+        requested_size: 2 << 30,
+        claim: String::new(),
+        repl: 2,
+        class: None,
+        fs_type: None,
+        encrypted: false,
+        pinned: false,
+        constraints: Constraints::default(),
+        source: Some(Source::Snapshot(snapshot)),
+        source_bytes: COMMON,
+        replicas: replicas.clone(),
+    };
+    world.cluster.done(create.clone());
+    for new in &replicas {
+        world.cluster.done(Command::ReplicaReady { replica: new.replica });
+    }
+    world.copies.insert(replicas[0].replica, world.copies[&original]);
+    world.attach(volume);
+
+    for _ in 0..2 {
+        while world.act(&[location(2)]) {}
+        world.finish_resyncs();
+    }
+    let on_node_3 = world.cluster.state.replicas_in(location(3));
+    let copies = Vec::from_iter(on_node_3.map(|(_, record)| world.copies[&record.replica]));
+    assert_eq!(copies.len(), VOLUMES as usize + 1);
+    assert_eq!(BTreeSet::from_iter(copies).len(), 1);
+    assert_eq!(world.cluster.state.volumes[&volume].isr.len(), 2);
+
+    // Release 0.4.0 refuses a volume with too few replicas, so all nodes must until the upgrade is final.
+    let mut old = state;
+    old.version = ClusterVersion::FIRST;
+    let targets = Targets::new(&old, &pools, &broken);
+    assert_eq!(targets.place_clone(request, &old.snapshots[&snapshot], None).unwrap().len(), 2);
+    assert!(old.apply(old.applied + 1, 1, 0, &create).outcome.is_err());
 }
 
 #[test]

@@ -263,7 +263,6 @@ fn a_disk_error_is_not_reported_as_the_result_of_a_task() {
 #[test]
 fn pools_get_no_feature_while_a_rollback_to_a_release_without_it_is_possible() {
     assert!(features(ClusterVersion::FIRST).eq([PoolFeature::CopyBack]));
-    assert!(
-        features(ClusterVersion::LAST_COPY).any(|feature| feature == PoolFeature::RedundantJournal)
-    );
+    let added = [PoolFeature::RedundantJournal, PoolFeature::ZeroMarks];
+    assert!(features(ClusterVersion::LAST_COPY).skip(1).eq(added));
 }

@@ -73,11 +73,20 @@ pub(crate) enum Table {
     Redirects,
     /// As for `Redirects`.
     Sparse,
+    /// Logical extent, position of the run among those of the extent, four words of the bitmap. It needs
+    /// [`crate::PoolFeature::ZeroMarks`].
+    ZeroMarks,
 }
 
 impl Table {
-    const ALL: [Self; 5] =
-        [Self::Intents, Self::Redirects, Self::Sparse, Self::LastRuns, Self::EarlierRuns];
+    const ALL: [Self; 6] = [
+        Self::Intents,
+        Self::Redirects,
+        Self::Sparse,
+        Self::LastRuns,
+        Self::EarlierRuns,
+        Self::ZeroMarks,
+    ];
 }
 
 /// The persistent state of a replica, apart from its write-intent records, snapshots and extents.
@@ -139,6 +148,15 @@ impl From<Option<PhysicalExtent>> for Mapping {
 pub(crate) struct Holes {
     pub(crate) base: Mapping,
     pub(crate) present: Bitmap,
+}
+
+/// The blocks that read as zeros in the versions of one run, whatever their extent holds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ZeroMark {
+    pub(crate) logical: LogicalExtent,
+    /// The position of the run among those of the logical extent.
+    pub(crate) run: u32,
+    pub(crate) zeros: Bitmap,
 }
 
 /// The numbers of extents that a version maps, and that no other version maps.
@@ -317,6 +335,17 @@ impl Encoder {
         self.rows(Table::EarlierRuns, index, rows)
     }
 
+    pub(crate) fn zero_marks(
+        &mut self,
+        index: ReplicaIndex,
+        rows: impl Iterator<Item = ZeroMark>,
+    ) -> Option<u32> {
+        let rows = rows.map(|ZeroMark { logical, run, zeros: Bitmap([a, b, c, d]) }| {
+            [logical.0.into(), run.into(), a, b, c, d]
+        });
+        self.rows(Table::ZeroMarks, index, rows)
+    }
+
     fn rows<const N: usize>(
         &mut self,
         table: Table,
@@ -353,6 +382,7 @@ pub(crate) enum Entry {
     LastRuns(Vec<(LogicalExtent, Mapping)>),
     EarlierRuns(Vec<(LogicalExtent, u32, Mapping)>),
     Holes(Vec<(LogicalExtent, PhysicalExtent, Holes)>),
+    ZeroMarks(Vec<ZeroMark>),
 }
 
 /// The content of a checkpoint's header.
@@ -478,6 +508,13 @@ fn decode_table(from: &mut Reader<'_>, table: Table) -> Option<Entry> {
         Table::EarlierRuns => Entry::EarlierRuns(decode_rows(from, |[logical, rank, to]| {
             (LogicalExtent(logical as u32), rank as u32, Mapping(to as u32))
         })?),
+        Table::ZeroMarks => {
+            Entry::ZeroMarks(decode_rows(from, |[logical, run, words @ ..]: [u64; 6]| ZeroMark {
+                logical: LogicalExtent(logical as u32),
+                run: run as u32,
+                zeros: Bitmap(words),
+            })?)
+        }
         Table::Redirects | Table::Sparse => {
             Entry::Holes(decode_rows(from, |[logical, physical, base, words @ ..]: [u64; 7]| {
                 let holes = Holes { base: Mapping(base as u32), present: Bitmap(words) };
@@ -508,7 +545,7 @@ mod tests {
     use super::*;
     use crate::format::geometry::{
         EXTENT_BYTES, REGION_BYTES, REPLICA_BYTES, SNAPSHOT_BYTES, SPLITS_PER_EXTENT,
-        UNCONFIRMED_BYTES,
+        UNCONFIRMED_BYTES, splits_per_mark,
     };
 
     const INDEX: ReplicaIndex = ReplicaIndex(0);
@@ -547,6 +584,10 @@ mod tests {
         assert!(longest([24, 64, 32]) <= ROWS as u64 * REGION_BYTES);
         let runs = longest([32; 2]) + SPLITS_PER_EXTENT * longest([32, 21, 32]);
         assert!(bitmaps + runs <= ROWS as u64 * EXTENT_BYTES);
+        let split = longest([32, 21, 32]);
+        assert!(longest([32, 21, 64, 1, 1, 1]) <= splits_per_mark(64) as u64 * split);
+        assert!(longest([32, 21, 64, 64, 1, 1]) <= splits_per_mark(128) as u64 * split);
+        assert!(longest([32, 21, 64, 64, 64, 64]) <= splits_per_mark(256) as u64 * split);
         assert!(record::MAX_RECORD.max(bitmaps as usize) <= MAX_ENTRY);
     }
 }

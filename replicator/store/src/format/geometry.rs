@@ -29,8 +29,14 @@ const OVERCOMMIT: u64 = 16;
 const MIN_PROVISION: u64 = 16 << 10;
 
 /// An extent causes at most two differences between neighbouring versions. The rest is for discards in
-/// clones, which cause them without taking an extent.
+/// clones, which cause them without taking an extent, and for zero marks.
 pub(super) const SPLITS_PER_EXTENT: u64 = 4;
+
+/// What a zero mark counts as, in extents of this many `blocks`: one split for its position, and one for
+/// each word of its bitmap that can be set.
+pub(super) fn splits_per_mark(blocks: usize) -> usize {
+    1 + blocks.div_ceil(64)
+}
 
 // Upper bounds of the bytes in a checkpoint's image.
 /// Per replica, without its snapshots and the rows of its tables.

@@ -367,6 +367,11 @@ impl Layout {
         self.extents as usize * geometry::SPLITS_PER_EXTENT as usize
     }
 
+    /// The number of splits that take as much space in a checkpoint as one zero mark.
+    pub(crate) fn splits_per_mark(&self) -> usize {
+        geometry::splits_per_mark(self.extent_blocks())
+    }
+
     /// The number of logical extents in a replica of `size` bytes.
     pub(crate) fn logical_extents(&self, size: u64) -> usize {
         size.div_ceil(self.extent_size) as usize

@@ -71,6 +71,9 @@ pub(crate) enum Change {
     /// The base of a redirect extent durably holds that extent's blocks, and takes its place. Needs
     /// [`crate::PoolFeature::CopyBack`].
     CopiedBack { logical: LogicalExtent, physical: PhysicalExtent },
+    /// Consecutive blocks of a shared extent read as zeros in the head, until a write to them is
+    /// confirmed. Needs [`crate::PoolFeature::ZeroMarks`].
+    MarkZeros { first: LogicalBlock, count: u32 },
 }
 
 impl Change {
@@ -124,6 +127,7 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
         Change::Redirected { .. } => 22,
         Change::Confirmed { .. } => 23,
         Change::CopiedBack { .. } => 32,
+        Change::MarkZeros { .. } => 33,
     };
     let mut out = Writer(records);
     out.u8(kind);
@@ -179,7 +183,7 @@ pub(crate) fn encode(index: ReplicaIndex, change: &Change, records: &mut Vec<u8>
                 out.fingerprint(*fingerprint);
             }
         }
-        Change::Confirmed { first, count } => {
+        Change::Confirmed { first, count } | Change::MarkZeros { first, count } => {
             out.block(*first);
             out.u32(*count);
         }
@@ -252,6 +256,7 @@ pub(crate) fn decode(records: &mut &[u8]) -> Option<(ReplicaIndex, Change)> {
             logical: LogicalExtent(from.u32()?),
             physical: PhysicalExtent(from.u32()?),
         },
+        33 => Change::MarkZeros { first: from.block()?, count: from.u32()? },
         _ => return None,
     };
     *records = from.0;

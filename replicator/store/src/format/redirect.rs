@@ -3,7 +3,7 @@
 
 use types::{BLOCK, EngineInstance, REGION, content_hash, crc32c};
 
-/// One bit per block of an extent, set if the block is present.
+/// A set of the blocks of one extent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Bitmap(pub(super) [u64; 4]);
 
@@ -25,6 +25,15 @@ impl Bitmap {
         for (word, more) in self.0.iter_mut().zip(other.0) {
             *word |= more;
         }
+    }
+
+    /// The blocks that are in one of the two sets, but not in both.
+    pub(crate) fn differing(self, other: Self) -> Self {
+        Self(std::array::from_fn(|word| self.0[word] ^ other.0[word]))
+    }
+
+    pub(crate) fn is_empty(self) -> bool {
+        self == Self::default()
     }
 
     /// The number of present blocks.

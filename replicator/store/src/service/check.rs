@@ -96,8 +96,8 @@ fn unshared(
     let mut at = offset;
     while at < offset + len {
         let (logical, within) = layout.logical_at(at);
-        let extent_of_base = base.and_then(|base| versions.physical_in(Some(base), logical));
-        if versions.physical_in(version, logical) == extent_of_base {
+        let in_base = base.map(|base| versions.entry(Some(base), logical)).unwrap_or_default();
+        if versions.entry(version, logical) == in_base {
             at += layout.extent_size - within;
             continue;
         }

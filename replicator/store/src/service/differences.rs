@@ -88,28 +88,34 @@ fn changed_chunks(
     let region = layout.region_of(logical).0;
     let start = u64::from(logical.0) * layout.extent_size;
     let end = size.min(start + layout.extent_size);
-    let here = versions.physical_in(version, logical);
-    let in_base = base.and_then(|base| versions.physical_in(base.version, logical));
+    let here = versions.entry(version, logical);
+    let in_base = base.map(|base| versions.entry(base.version, logical)).unwrap_or_default();
+    let extent_of_base = in_base.mapping.get();
 
     // What a snapshot maps beyond its end is not part of it, and need not be the same on every replica.
-    let exceeds_base = in_base.is_some() && base.is_some_and(|base| end > base.size);
+    let exceeds_base = extent_of_base.is_some() && base.is_some_and(|base| end > base.size);
     if exceeds_base {
         return dirty_chunks(region, &(start..end));
     }
     if here == in_base {
         return 0;
     }
-    // Two different extents are known to agree only if this one redirects directly to that of the base.
-    let redirect = here.and_then(|physical| versions.family().redirect(logical, physical));
-    let redirect = redirect
-        .filter(|redirect| redirect.base == in_base || planted(Bug::DifferencesIgnoreChain));
-    let Some(redirect) = redirect else {
-        return dirty_chunks(region, &(start..end));
-    };
-    // The holes of the redirect extent are read from the base, so only its own blocks may differ.
+    let mut differing = here.zeros.differing(in_base.zeros);
+    if here.mapping != in_base.mapping {
+        // Two different extents are known to agree only if this one redirects directly to that of the base.
+        let redirect = here.mapping.get().and_then(|at| versions.family().redirect(logical, at));
+        let redirect = redirect.filter(|redirect| {
+            redirect.base == extent_of_base || planted(Bug::DifferencesIgnoreChain)
+        });
+        let Some(redirect) = redirect else {
+            return dirty_chunks(region, &(start..end));
+        };
+        // The holes of the redirect extent are read from the base, so only its own blocks may differ.
+        differing.add(redirect.present);
+    }
     let mut chunks = 0;
     for (block, offset) in (start..end).step_by(BLOCK as usize).enumerate() {
-        if redirect.present.has(block as u8) {
+        if differing.has(block as u8) {
             chunks |= dirty_chunks(region, &(offset..offset + BLOCK));
         }
     }

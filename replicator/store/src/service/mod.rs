@@ -27,6 +27,8 @@ mod streams;
 mod write;
 mod zeroes;
 
+use std::ops::Range;
+
 use types::{BLOCK, EraStamp};
 use wire::{Durability, Reply, Request, SyncPoint, WireError};
 
@@ -155,9 +157,20 @@ impl Service {
             Request::Write { offset, data, crc, era, durability } => {
                 let stamp = stamp(era);
                 let crcs = write::check_data(replica, offset, &data, crc, stamp)?;
+                let is_durable = durability != Durability::Cached;
+                if zeroes::replaces_write(pool, caller.replica, offset, &data, &crcs) {
+                    self.begin_zeroes(
+                        pool,
+                        caller,
+                        offset..offset + crcs.bytes(),
+                        stamp,
+                        is_durable,
+                        out,
+                    );
+                    return Ok(());
+                }
                 self.dirty.written(caller.replica, offset..offset + data.len() as u64);
                 let content = Content::Data(data, crcs);
-                let is_durable = durability != Durability::Cached;
                 let key =
                     sessions.begin(caller, OpKind::Write { offset, content, stamp, is_durable });
                 write::start(pool, sessions, &mut self.merges, &mut self.streams, key, out);
@@ -194,9 +207,7 @@ impl Service {
             }
             Request::Discard { offset, len, era } | Request::WriteZeroes { offset, len, era } => {
                 write::check(replica, "discard", offset, len, stamp(era))?;
-                self.dirty.zeroed(pool.state(), caller.replica, offset..offset + len);
-                let key = sessions.begin(caller, OpKind::Zeroes { offset, len, stamp: stamp(era) });
-                zeroes::start(pool, sessions, &mut self.merges, key, out);
+                self.begin_zeroes(pool, caller, offset..offset + len, stamp(era), false, out);
             }
             Request::MarkIntent { offset, len, era } => {
                 write::check(replica, "mark", offset, len, stamp(era))?;
@@ -290,6 +301,23 @@ impl Service {
         Ok(())
     }
 
+    /// Starts a discard or a write of zeros, which has been validated.
+    fn begin_zeroes(
+        &mut self,
+        pool: &mut Pool,
+        caller: &Caller,
+        bytes: Range<u64>,
+        stamp: EraStamp,
+        is_durable: bool,
+        out: &mut Vec<Output>,
+    ) {
+        let kind =
+            OpKind::Zeroes { offset: bytes.start, len: bytes.end - bytes.start, stamp, is_durable };
+        self.dirty.zeroed(pool.state(), caller.replica, bytes);
+        let key = self.sessions.begin(caller, kind);
+        self.advance(pool, key, out);
+    }
+
     fn completed(&mut self, pool: &mut Pool, completion: Completion, out: &mut Vec<Output>) {
         let sessions = &mut self.sessions;
         if matches!(
@@ -350,7 +378,7 @@ impl Service {
                 }
             }
             OpKind::Write { .. } => write::start(pool, sessions, merges, streams, key, out),
-            OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, key, out),
+            OpKind::Zeroes { .. } => zeroes::start(pool, sessions, merges, flushes, key, out),
             OpKind::MarkIntent { .. } => write::mark(pool, sessions, key, out),
             OpKind::Read { .. } | OpKind::Hash { .. } => read::advance(pool, sessions, key, out),
             // It waits only for its own disk I/O.

@@ -22,6 +22,8 @@ pub(super) enum OpKind {
         offset: u64,
         len: u64,
         stamp: EraStamp,
+        /// It stands for a durable write of zeros.
+        is_durable: bool,
     },
     /// Write-intent records that are not durable yet.
     MarkIntent {
@@ -122,7 +124,7 @@ impl OpKind {
     }
 
     pub(super) fn is_durable_write(&self) -> bool {
-        matches!(self, Self::Write { is_durable: true, .. })
+        matches!(self, Self::Write { is_durable: true, .. } | Self::Zeroes { is_durable: true, .. })
     }
 
     /// Whether the request may access extents that its replica shares with others.
@@ -143,14 +145,13 @@ pub(super) struct Op {
     io: u32,
     record: RecordSeq,
     error: Option<WireError>,
-    /// It changes the head's data, and only a sync makes that durable.
+    /// It has changed the head's data, and only a sync makes that durable.
     needs_sync: bool,
 }
 
 impl Op {
     pub(super) fn new(replica: ReplicaIndex, kind: OpKind) -> Self {
-        let needs_sync = kind.mutates();
-        Self { replica, kind, io: 0, record: RecordSeq::NONE, error: None, needs_sync }
+        Self { replica, kind, io: 0, record: RecordSeq::NONE, error: None, needs_sync: false }
     }
 
     pub(super) fn replica(&self) -> ReplicaIndex {
@@ -191,9 +192,8 @@ impl Op {
         self.needs_sync
     }
 
-    /// Records that the request's own disk writes make it durable.
-    pub(super) fn set_forced(&mut self) {
-        self.needs_sync = false;
+    pub(super) fn set_needs_sync(&mut self, needs_sync: bool) {
+        self.needs_sync = needs_sync;
     }
 
     /// Turns a write whose disk writes have ended into a flush.

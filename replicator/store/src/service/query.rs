@@ -7,7 +7,7 @@ use wire::{Reply, StoredSnapshot, WireError};
 use crate::format::checkpoint::Snapshot;
 use crate::format::layout::{Region, ReplicaIndex, regions};
 use crate::pool::Pool;
-use crate::state::{PoolState, ReplicaState};
+use crate::state::{MapEntry, PoolState, ReplicaState};
 
 /// The number of regions examined for one reply to `Allocated` or `Changed`.
 const ALLOCATED_REGIONS: u32 = 1 << 16;
@@ -89,9 +89,9 @@ pub(super) fn changed(
     let layout = state.layout();
     let extent = |of: &Snapshot, at| {
         if at >= of.size {
-            return None;
+            return MapEntry::default();
         }
-        versions.physical_in(Some(of.version), layout.logical_at(at).0)
+        versions.entry(Some(of.version), layout.logical_at(at).0)
     };
     page(state, snapshot.size, first, u32::MAX, |at| extent(base, at) != extent(snapshot, at))
 }

@@ -136,14 +136,15 @@ pub(super) fn start(
         Readiness::Ready => {}
         Readiness::Waiting | Readiness::Refused => return,
     }
+    let mut is_forced = false;
     let writes = match &content {
+        Content::Data(data, crcs) if is_durable => {
+            let started = pool.write_durably(DataWrite { op: key, index, offset, data, crcs }, out);
+            is_forced = started.is_sufficient;
+            started.writes
+        }
         Content::Data(data, crcs) => {
-            let write = DataWrite { op: key, index, offset, data, crcs };
-            if is_durable {
-                write_durably(pool, sessions, write, out)
-            } else {
-                pool.write(write, out)
-            }
+            pool.write(DataWrite { op: key, index, offset, data, crcs }, out)
         }
         Content::Lost => pool.write_lost(key, index, offset, out),
     };
@@ -154,20 +155,9 @@ pub(super) fn start(
         pool.last_map(index, logical_range)
     };
     submitted(pool, sessions, key, writes, record);
-}
-
-/// Submits the data of a durable write, and returns the number of disk writes.
-fn write_durably(
-    pool: &mut Pool,
-    sessions: &mut Sessions,
-    write: DataWrite<'_>,
-    out: &mut Vec<Output>,
-) -> u32 {
-    let started = pool.write_durably(write, out);
-    if let Some(op) = sessions.op_mut(write.op).filter(|_| started.is_sufficient) {
-        op.set_forced();
+    if is_forced && let Some(op) = sessions.op_mut(key) {
+        op.set_needs_sync(false);
     }
-    started.writes
 }
 
 /// Prepares the byte ranges `parts` for writing. No two of them may share a logical extent.
@@ -283,6 +273,7 @@ pub(super) fn submitted(
     pool.when_written(record, key);
     if let Some(op) = sessions.op_mut(key) {
         op.answer_after(record);
+        op.set_needs_sync(true);
     }
 }
 

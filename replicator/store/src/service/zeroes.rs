@@ -1,9 +1,10 @@
-//! Discard and write-zeroes requests (R24). Fully covered extents are unmapped, and partly covered
-//! ones are overwritten with zeros. Unallocated ranges do not change, so they do not even need a
-//! write-intent record.
+//! Discard and write-zeroes requests (R24). Fully covered extents are unmapped. A partly covered
+//! extent gets a zero mark if it is shared (docs/decisions/0134-zero-marks.md), and is otherwise overwritten
+//! in place, so no request takes an extent. Without [`PoolFeature::ZeroMarks`], a shared extent is redirected
+//! as for a write. Unallocated ranges do not change, so they do not even need a write-intent record.
 //!
 //! ```text
-//! log the intent ──▶ wait until durable ──▶ split ──▶ admit ──▶ unmap and write ──▶ reply
+//! log the intent ──▶ wait until durable ──▶ split ──▶ admit ──▶ unmap, mark and write ──▶ reply
 //! ```
 //!
 //! A request that has to wait keeps no progress: when it is woken, [`start`] runs again from the top,
@@ -11,19 +12,19 @@
 //! be safe to repeat, and must not change what the replica reads as.
 //!
 //! The commit point is an admission that returns [`Readiness::Ready`]. The same call of [`start`] then
-//! unmaps and writes, and the request never starts again.
+//! changes the map and writes, and the request never starts again.
 
 use std::ops::Range;
 
-use types::{BLOCK, Buf, EraStamp};
-use wire::Reply;
+use types::{BLOCK, Buf, EraStamp, is_zeros};
 
+use super::flush::Flushes;
 use super::merge::Merges;
 use super::op::OpKind;
 use super::sessions::Sessions;
 use super::write::{self, Readiness};
-use crate::api::Output;
-use crate::format::crcs::BlockCrcs;
+use crate::api::{Output, PoolFeature};
+use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
 use crate::format::record::Change;
 use crate::pool::{DataWrite, Pool, RecordSeq, Waiter};
@@ -61,6 +62,8 @@ fn split(bytes: Range<u64>, extent_size: u64, volume_size: u64) -> Split {
 struct Plan {
     /// The logical extents to unmap.
     unmap: Range<u32>,
+    /// The byte ranges to mark as zeros, each within one shared extent.
+    mark: Vec<Range<u64>>,
     /// The byte ranges to overwrite with zeros, as an ordinary write would.
     overwrite: Vec<Range<u64>>,
 }
@@ -69,11 +72,44 @@ impl Plan {
     fn new(pool: &Pool, index: ReplicaIndex, bytes: Range<u64>, volume_size: u64) -> Self {
         let extent_size = pool.state().layout().extent_size;
         let Split { head, whole, tail } = split(bytes, extent_size, volume_size);
-        let mut overwrite = vec![head, tail];
-        // A block that is not stored already reads as zeros.
-        overwrite.retain(|part| has_stored_block(pool, index, part.clone()));
-        Self { unmap: whole, overwrite }
+        let can_mark = pool.journal().has_feature(PoolFeature::ZeroMarks);
+        let mut plan = Self { unmap: whole, mark: Vec::new(), overwrite: Vec::new() };
+        for part in [head, tail] {
+            // A block that is not stored already reads as zeros.
+            if !has_stored_block(pool, index, part.clone()) {
+                continue;
+            }
+            let (logical, _) = pool.state().layout().logical_at(part.start);
+            if can_mark && pool.state().versions(index).is_shared(logical) {
+                plan.mark.push(part);
+            } else {
+                plan.overwrite.push(part);
+            }
+        }
+        plan
     }
+}
+
+/// Whether a write of `data` is carried out as a write-zeroes request, because it would take an extent only
+/// to store zeros. Other writes of zeros stay in place, since their owner is about to use those blocks.
+#[inline]
+pub(super) fn replaces_write(
+    pool: &Pool,
+    index: ReplicaIndex,
+    offset: u64,
+    data: &Buf,
+    crcs: &BlockCrcs,
+) -> bool {
+    // The checksums rule out nearly all other data without another pass over it.
+    if crcs.at(offset).any(|(_, crc)| crc != ZEROS_CRC)
+        || !pool.journal().has_feature(PoolFeature::ZeroMarks)
+    {
+        return false;
+    }
+    let versions = pool.state().versions(index);
+    let mut extents = pool.state().layout().logical_range(offset, offset + crcs.bytes());
+    extents.any(|logical| versions.needs_allocation(LogicalExtent(logical)))
+        && is_zeros(data.as_slice())
 }
 
 /// Starts the request, or runs it again after a wait. It completes like a write.
@@ -81,11 +117,12 @@ pub(super) fn start(
     pool: &mut Pool,
     sessions: &mut Sessions,
     merges: &mut Merges,
+    flushes: &mut Flushes,
     key: Key,
     out: &mut Vec<Output>,
 ) {
     let Some(op) = sessions.op(key) else { return };
-    let OpKind::Zeroes { offset, len, stamp } = *op.kind() else { return };
+    let OpKind::Zeroes { offset, len, stamp, .. } = *op.kind() else { return };
     let index = op.replica();
     let end = offset + len;
     let logical_range = pool.state().layout().logical_range(offset, end);
@@ -94,7 +131,7 @@ pub(super) fn start(
 
     let regions = mapped_regions(pool, index, logical_range.clone());
     if regions.is_empty() {
-        return sessions.finish(pool, key, Reply::Done, out);
+        return flushes.write_ended(pool, sessions, key, out);
     }
     let intent = log_intent(pool, index, &regions, stamp);
     if !pool.poll_durable(intent, Waiter::Op(key)) {
@@ -109,12 +146,17 @@ pub(super) fn start(
 
     // The commit point: nothing below waits or fails.
     let unmap_record = unmap(pool, index, plan.unmap);
+    for part in plan.mark {
+        let first = pool.state().layout().block_at(part.start);
+        let count = ((part.end - part.start) / BLOCK) as u32;
+        pool.commit(index, &Change::MarkZeros { first, count });
+    }
     let writes = write_zeros(pool, key, index, &plan.overwrite, out);
     let record = unmap_record.max(pool.last_map(index, logical_range));
     write::submitted(pool, sessions, key, writes, record);
     // Without a disk write and without an unwritten record, nothing would wake the request.
     if write::has_ended(pool, sessions, key) {
-        sessions.finish(pool, key, Reply::Done, out);
+        flushes.write_ended(pool, sessions, key, out);
     }
 }
 
@@ -158,9 +200,14 @@ fn admit(
     plan: &Plan,
     out: &mut Vec<Output>,
 ) -> Readiness {
-    // Unmapping a shared extent makes the head differ from another version, and so may overwriting.
-    let shared = pool.state().versions(index).shared(plan.unmap.clone());
-    if !pool.state().can_remap(shared + plan.overwrite.len()) {
+    // Only a change of a shared extent makes the head differ from another version in more places.
+    let state = pool.state();
+    let versions = state.versions(index);
+    let mut remapped = versions.shared(plan.unmap.clone());
+    for part in &plan.overwrite {
+        remapped += versions.shared(state.layout().logical_range(part.start, part.end));
+    }
+    if remapped + plan.mark.len() > 0 && !state.can_remap_and_mark(remapped, plan.mark.len()) {
         return write::refuse_for_space(pool, sessions, key, out);
     }
     write::prepare_extents(pool, sessions, merges, key, index, &plan.overwrite, out)

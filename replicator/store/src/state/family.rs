@@ -10,6 +10,7 @@
 
 mod copy_back;
 mod removal;
+mod zero_marks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -17,7 +18,7 @@ use std::ops::Range;
 use types::plant::{Bug, planted};
 
 use super::by_extent::ByExtent;
-use super::runs::Runs;
+use super::runs::{MapEntry, Runs};
 use super::sweep::Sweep;
 use crate::format::checkpoint::{Counts, Holes};
 use crate::format::layout::{
@@ -253,7 +254,9 @@ impl Family {
         if let Some(old) = old {
             self.uncount(head, logical, old);
         }
-        self.runs.set(head, logical, Some(physical).into());
+        // The holes must not bring back what was discarded.
+        let zeros = self.runs.zeros(head, logical);
+        self.runs.set(head, logical, MapEntry { mapping: Some(physical).into(), zeros });
         self.count(head, 1, 1);
         self.count_member(index, 1);
         self.occupied += 1;
@@ -269,7 +272,7 @@ impl Family {
         for (logical, physical) in self.mapped(head, range).collect::<Vec<_>>() {
             self.sweep_ahead(logical, out);
             self.uncount(head, logical, physical);
-            self.runs.set(head, logical, None.into());
+            self.runs.set(head, logical, MapEntry::default());
             self.left_member(index, logical, physical);
             self.left_version(logical, physical, out);
         }
@@ -391,6 +394,11 @@ impl Family {
         arriving: impl Fn(LogicalBlock) -> bool,
     ) -> Option<(PhysicalExtent, bool)> {
         let mut physical = self.runs.get(version, block.logical)?;
+        let zeros = self.runs.zeros(version, block.logical);
+        // A write into a marked block is visible as soon as it has arrived.
+        if zeros.has(block.within) && (!self.is_unconfirmed(block, physical) || arriving(block)) {
+            return None;
+        }
         let mut top = true;
         while let Some(holes) = self.holes(block.logical, physical) {
             if holes.present.has(block.within) && !(top && arriving(block)) {
@@ -399,7 +407,7 @@ impl Family {
             physical = holes.base.get()?;
             top = false;
         }
-        Some((physical, top))
+        Some((physical, top && zeros.is_empty()))
     }
 
     /// The extent, if it is a redirect or sparse extent that is still needed.
@@ -482,7 +490,7 @@ impl Family {
 
     /// Sets whether the extent of a head holds a block. Returns that extent, or `None` if it has no
     /// holes.
-    pub(super) fn set_present(
+    fn set_present(
         &mut self,
         index: ReplicaIndex,
         block: LogicalBlock,
@@ -493,20 +501,39 @@ impl Family {
         Some(physical)
     }
 
-    /// Adds an unconfirmed block to the extent of a head. Returns false if that has no holes, or if the
-    /// block is already unconfirmed.
+    /// Adds an unconfirmed block to the extent of a head. Returns false if that has no holes and the
+    /// block is not marked as zeros, or if the block is already unconfirmed.
     pub(super) fn redirect_block(
         &mut self,
         index: ReplicaIndex,
         block: LogicalBlock,
         fingerprint: Fingerprint,
     ) -> bool {
-        let Some(at) = self.set_present(index, block, true) else { return false };
-        self.unconfirmed.insert(block.logical, (at, block.within), fingerprint)
+        let at = self.set_present(index, block, true).or_else(|| self.marked_extent(index, block));
+        at.is_some_and(|at| self.unconfirmed.insert(block.logical, (at, block.within), fingerprint))
     }
 
-    /// Returns false if the block was not unconfirmed.
-    pub(super) fn confirm(&mut self, index: ReplicaIndex, block: LogicalBlock) -> bool {
+    /// The data of a redirected block are durable. Returns false if the block was not unconfirmed.
+    pub(super) fn confirm(
+        &mut self,
+        index: ReplicaIndex,
+        block: LogicalBlock,
+        out: &mut Released,
+    ) -> bool {
+        let was_unconfirmed = self.remove_unconfirmed(index, block);
+        if was_unconfirmed {
+            self.unmark(index, block, out);
+        }
+        was_unconfirmed
+    }
+
+    /// A crash has lost the data of an unconfirmed block. It reads as it did before that write.
+    pub(super) fn undo_write(&mut self, index: ReplicaIndex, block: LogicalBlock) {
+        self.remove_unconfirmed(index, block);
+        self.set_present(index, block, false);
+    }
+
+    fn remove_unconfirmed(&mut self, index: ReplicaIndex, block: LogicalBlock) -> bool {
         let physical = self.runs.get(self.head(index), block.logical);
         physical.and_then(|at| self.unconfirmed.remove(block.logical, (at, block.within))).is_some()
     }

@@ -48,7 +48,13 @@ impl StateImage {
                 add(index, Part::Table(replica(index), Table::Intents));
             }
             let first = family.representative();
-            for table in [Table::LastRuns, Table::EarlierRuns, Table::Redirects, Table::Sparse] {
+            for table in [
+                Table::LastRuns,
+                Table::EarlierRuns,
+                Table::Redirects,
+                Table::Sparse,
+                Table::ZeroMarks,
+            ] {
                 add(first, Part::Table(replica(first), table));
             }
             add(first, Part::Unconfirmed);
@@ -89,6 +95,7 @@ impl StateImage {
                     Table::Intents => out.intents(index, replica.intents(Region(from))),
                     Table::LastRuns => out.last_runs(index, runs.last_runs(from)),
                     Table::EarlierRuns => out.earlier_runs(index, runs.earlier_runs(from)),
+                    Table::ZeroMarks => out.zero_marks(index, runs.zero_marks(from)),
                     Table::Redirects => {
                         out.holes(*table, index, family.redirect_table().iter_from(from))
                     }
@@ -176,6 +183,10 @@ impl PoolState {
                     require(valid, "invalid extent map entry")?;
                 }
                 Ok(())
+            }),
+            Entry::ZeroMarks(rows) => self.modify(index, |_, family, _| {
+                let valid = rows.into_iter().all(|mark| family.runs_mut().restore_mark(mark));
+                require(valid, "invalid zero mark")
             }),
             Entry::Holes(rows) => self.modify(index, |_, family, used| {
                 for (logical, physical, holes) in rows {

@@ -4,6 +4,7 @@
 //! recovered state equals the logged state by construction. This module knows nothing about disks,
 //! requests or time.
 
+mod apply;
 mod by_extent;
 mod cleanup;
 mod family;
@@ -26,6 +27,7 @@ use self::cleanup::{Cleanup, Recount};
 pub(crate) use self::family::{Family, RedirectExtent, Released, UnconfirmedBlock};
 pub(crate) use self::image::StateImage;
 pub(crate) use self::radix::SparseArray;
+pub(crate) use self::runs::MapEntry;
 use self::versions::Versions;
 use crate::format::checkpoint::{Attributes, Snapshot};
 use crate::format::layout::{
@@ -137,6 +139,8 @@ pub(crate) struct PoolState {
     sparse: usize,
     /// The number of places at which two neighbouring versions of a family differ.
     splits: usize,
+    /// The number of zero marks in all families.
+    marks: usize,
     /// The number of snapshots of all replicas.
     snapshots: u32,
     /// The number of regions in all replicas.
@@ -195,6 +199,7 @@ impl PoolState {
             families: BTreeMap::new(),
             used,
             splits: 0,
+            marks: 0,
             redirects: 0,
             sparse: 0,
             snapshots: 0,
@@ -330,7 +335,15 @@ impl PoolState {
 
     /// Whether the metadata can describe the result of remapping this many extents of a head.
     pub(crate) fn can_remap(&self, extents: usize) -> bool {
-        self.splits + 2 * extents <= self.layout.max_splits()
+        self.can_remap_and_mark(extents, 0)
+    }
+
+    /// Like [`Self::can_remap`], if the head also gets or changes a zero mark in `marked` other extents.
+    pub(crate) fn can_remap_and_mark(&self, remapped: usize, marked: usize) -> bool {
+        // A change divides a run into three at worst, each with a mark if the run had one.
+        let splits = self.splits + 2 * (remapped + marked);
+        let marks = self.marks + 2 * (remapped.min(self.marks) + marked);
+        splits + marks * self.layout.splits_per_mark() <= self.layout.max_splits()
     }
 
     /// The total number of regions in all replicas.
@@ -466,26 +479,32 @@ impl PoolState {
         let missing = Contradiction("no such replica");
         let replica = Arc::make_mut(self.replicas.get_mut(&index).ok_or(missing)?);
         let family = Arc::make_mut(self.families.get_mut(&replica.family).ok_or(missing)?);
-        let totals =
-            |of: &Family| [of.redirect_table().len(), of.sparse_table().len(), of.splits()];
+        let totals = |of: &Family| {
+            [of.redirect_table().len(), of.sparse_table().len(), of.splits(), of.marks()]
+        };
         let before = totals(family);
         let snapshots = replica.snapshots.len() as u32;
         let result = change(replica, family, &mut self.used);
-        let after = if family.members().is_empty() { [0; 3] } else { totals(family) };
+        let after = if family.members().is_empty() { [0; 4] } else { totals(family) };
         self.redirects = self.redirects + after[0] - before[0];
         self.sparse = self.sparse + after[1] - before[1];
         self.splits = self.splits + after[2] - before[2];
+        self.marks = self.marks + after[3] - before[3];
         self.snapshots = self.snapshots + replica.snapshots.len() as u32 - snapshots;
         result
     }
 
     /// Records during recovery whether an unconfirmed block is present.
     pub(crate) fn resolve(&mut self, index: ReplicaIndex, block: LogicalBlock, present: bool) {
-        let family = self[index].family;
-        if let Some(family) = self.families.get_mut(&family).map(Arc::make_mut) {
-            family.confirm(index, block);
-            family.set_present(index, block, present);
-        }
+        // It cannot fail, because the replica exists. Recovery has completed all sweeps, so nothing is released.
+        let _ = self.modify(index, |_, family, _| {
+            if present {
+                family.confirm(index, block, &mut Released::default());
+            } else {
+                family.undo_write(index, block);
+            }
+            Ok(())
+        });
     }
 }
 
@@ -557,112 +576,6 @@ impl PoolState {
             Some(next) => self.cleanup.add_recount(index, Recount { next: next.0, ..progress }),
             None => Arc::make_mut(replica).repeated = progress.found,
         }
-    }
-}
-
-impl ReplicaState {
-    /// The part of [`PoolState::apply`] that concerns only this replica and its family.
-    fn apply(
-        &mut self,
-        index: ReplicaIndex,
-        change: &Change,
-        family: &mut Family,
-        used: &mut Used,
-        layout: &Layout,
-        out: &mut Released,
-    ) -> Result<(), Contradiction> {
-        let end = layout.logical_extents(self.attrs.size) as u32;
-        let fits = |first: LogicalBlock, count| {
-            usize::from(first.within) + count <= layout.extent_blocks()
-        };
-        let find = |id| {
-            self.find(id).map(|snapshot| snapshot.version).ok_or(Contradiction("no such snapshot"))
-        };
-        match *change {
-            Change::Create { .. } => {}
-            Change::Delete => {
-                let all = self
-                    .snapshots
-                    .drain(..)
-                    .map(|snapshot| snapshot.version)
-                    .chain([family.head(index)]);
-                family.remove(index, all.collect(), out);
-            }
-            Change::Resize { size } => self.attrs.size = size,
-            Change::Seal { epoch, instance } => {
-                require(epoch >= self.attrs.sealed, "the sealed epoch decreases")?;
-                self.attrs.sealed = epoch;
-                self.attrs.instance = instance;
-                self.attrs.leased = None;
-            }
-            Change::Isr { mark } => self.attrs.isr = self.attrs.isr.max(mark),
-            Change::Reassign { volume } => self.attrs.volume = volume,
-            Change::Leased { process } => self.attrs.leased = Some(process),
-            Change::CloseEra { stamp } => {
-                require(stamp >= self.attrs.last_closed, "the closed era decreases")?;
-                self.attrs.last_closed = stamp;
-            }
-            Change::InUse { boot } => self.attrs.in_use = Some(boot),
-            Change::Clean => self.attrs.in_use = None,
-            Change::Intent { stamp, first, count } => self.set_intents(first, count, stamp)?,
-            Change::Map { logical, physical }
-            | Change::MapSparse { logical, physical }
-            | Change::MapRedirect { logical, physical } => {
-                let versions = Versions::new(family, index);
-                let valid = match change {
-                    Change::MapRedirect { .. } => versions.is_shared(logical),
-                    _ => versions.physical(logical).is_none(),
-                };
-                require(valid && logical.0 < end, "invalid extent map entry")?;
-                used.own(physical)?;
-                let has_holes = !matches!(change, Change::Map { .. });
-                family.map(index, logical, physical, has_holes, out);
-                self.growth += 1;
-            }
-            Change::Unmap { first, count } => {
-                require(first.0.saturating_add(count) <= end, "invalid extent map entry")?;
-                family.unmap(index, first.0..first.0 + count, out);
-            }
-            Change::Snapshot { snapshot, size } => {
-                require(size <= self.attrs.size && find(snapshot).is_err(), "invalid snapshot")?;
-                let version = family.copy(family.head(index), index);
-                self.snapshots.push(Snapshot { snapshot, version, size });
-            }
-            Change::DropSnapshot { snapshot } => {
-                family.remove(index, vec![find(snapshot)?], out);
-                self.snapshots.retain(|found| found.snapshot != snapshot);
-            }
-            Change::Revert { snapshot, stamp } => {
-                family.revert(find(snapshot)?, out);
-                self.repeated += u64::from(family.counts(family.head(index)).mapped);
-                self.attrs.replaced = self.attrs.replaced.max(stamp);
-            }
-            Change::SnapshotsOnly => {
-                self.attrs.snapshots_only = true;
-                // Fences the last engine, which may still run on a node that is cut off.
-                self.attrs.instance = types::EngineInstance::default();
-                family.empty_head(index, out);
-            }
-            Change::Redirected { first, ref fingerprints } => {
-                let mut blocks = first.onwards().zip(fingerprints);
-                let valid = fits(first, fingerprints.len())
-                    && blocks.all(|(block, of)| family.redirect_block(index, block, *of));
-                require(valid, "invalid redirected block")?;
-            }
-            Change::Confirmed { first, count } => {
-                let mut blocks = first.onwards().take(count as usize);
-                let valid =
-                    fits(first, count as usize) && blocks.all(|block| family.confirm(index, block));
-                require(valid, "the confirmed block was not redirected")?;
-            }
-            Change::Merged { logical, physical } => {
-                require(family.merge(logical, physical, out), "invalid merge")?
-            }
-            Change::CopiedBack { logical, physical } => {
-                require(family.copy_back(logical, physical, out), "invalid copy-back")?
-            }
-        }
-        Ok(())
     }
 }
 

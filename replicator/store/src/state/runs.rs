@@ -13,6 +13,9 @@
 //! its last version. A version that is inserted just before another one therefore falls into the same
 //! run everywhere: it is a copy, and no entry has changed. No version depends on another, so there
 //! are no chains to follow or to flatten.
+//!
+//! A run may have a *zero mark*: blocks that read as zeros in its versions, whatever the physical extent
+//! holds (docs/decisions/0134-zero-marks.md). Runs that differ only in their marks share that extent.
 
 use std::ops::Range;
 
@@ -20,8 +23,9 @@ use smallvec::SmallVec;
 
 use super::by_extent::ByExtent;
 use super::radix::SparseArray;
-use crate::format::checkpoint::Mapping;
+use crate::format::checkpoint::{Mapping, ZeroMark};
 use crate::format::layout::{LogicalExtent, PhysicalExtent, Version};
+use crate::format::redirect::Bitmap;
 
 /// Whether the runs are up to date for a version. If they are not, the version maps nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,10 +54,20 @@ pub(super) struct Runs {
     last: SparseArray<Mapping>,
     /// The other runs in order, each under its last version. Neighbouring runs differ.
     earlier: ByExtent<Version, Mapping>,
+    /// The zero marks, each under the position of its run. None is empty, or belongs to an unmapped run.
+    marks: ByExtent<u32, Bitmap>,
+}
+
+/// What the versions of a run have in one logical extent. Equal entries have the same content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MapEntry {
+    pub(crate) mapping: Mapping,
+    /// The blocks that are marked as zeros.
+    pub(crate) zeros: Bitmap,
 }
 
 /// The runs of one logical extent, each with the rank of its last version.
-type Row = SmallVec<[(usize, Mapping); 8]>;
+type Row = SmallVec<[(usize, MapEntry); 8]>;
 
 /// The list of versions.
 impl Runs {
@@ -67,6 +81,7 @@ impl Runs {
             unused: Vec::new(),
             last: SparseArray::default(),
             earlier: ByExtent::default(),
+            marks: ByExtent::default(),
         }
     }
 
@@ -132,11 +147,10 @@ impl Runs {
     pub(super) fn sweep(&mut self, logical: LogicalExtent, emptied: &[Version]) {
         let is_removed = |rank: usize| self.status(self.order[rank]) == Status::Removed;
         if self.runs(logical).any(|(ranks, _)| is_removed(ranks.end - 1)) {
-            let row = self.runs(logical).map(|(ranks, mapping)| (ranks.end - 1, mapping)).collect();
-            self.store(logical, row);
+            self.store(logical, self.row(logical));
         }
         for version in emptied {
-            self.set(*version, logical, None.into());
+            self.set(*version, logical, MapEntry::default());
         }
     }
 
@@ -159,7 +173,7 @@ impl Runs {
 
     /// Releases some memory of maps that are no longer used. Returns false if there was no more.
     pub(super) fn drop_some(&mut self) -> bool {
-        self.last.drop_some() || self.earlier.drop_some()
+        self.last.drop_some() || self.earlier.drop_some() || self.marks.drop_some()
     }
 }
 
@@ -174,10 +188,45 @@ impl Runs {
         if self.status(version) != Status::Live {
             return None;
         }
-        let rank = self.rank(version);
         let earlier = self.earlier.of(logical);
-        let run = earlier.get(earlier.partition_point(|(last, _)| self.rank(*last) < rank));
+        let run = earlier.get(self.position(version, earlier));
         run.map_or_else(|| self.last.get(logical.0), |(_, mapping)| *mapping).get()
+    }
+
+    /// The position of a version's run in a logical extent that has these `earlier` runs.
+    fn position(&self, version: Version, earlier: &[(Version, Mapping)]) -> usize {
+        let rank = self.rank(version);
+        earlier.partition_point(|(last, _)| self.rank(*last) < rank)
+    }
+
+    /// The number of zero marks.
+    pub(super) fn marks(&self) -> usize {
+        self.marks.len()
+    }
+
+    fn zeros_of_run(&self, logical: LogicalExtent, position: usize) -> Bitmap {
+        self.marks.get(logical, position as u32).copied().unwrap_or_default()
+    }
+
+    /// The blocks that are marked as zeros in a version.
+    pub(super) fn zeros(&self, version: Version, logical: LogicalExtent) -> Bitmap {
+        if self.marks.is_empty() || self.status(version) != Status::Live {
+            return Bitmap::default();
+        }
+        self.zeros_of_run(logical, self.position(version, self.earlier.of(logical)))
+    }
+
+    pub(super) fn entry(&self, version: Version, logical: LogicalExtent) -> MapEntry {
+        MapEntry { mapping: self.get(version, logical).into(), zeros: self.zeros(version, logical) }
+    }
+
+    fn row(&self, logical: LogicalExtent) -> Row {
+        let mut row = Row::new();
+        for (position, (ranks, mapping)) in self.runs(logical).enumerate() {
+            let zeros = self.zeros_of_run(logical, position);
+            row.push((ranks.end - 1, MapEntry { mapping, zeros }));
+        }
+        row
     }
 
     /// The runs of a logical extent, each with its ranks. They include what has not been swept.
@@ -233,19 +282,21 @@ impl Runs {
         })
     }
 
-    pub(super) fn set(&mut self, version: Version, logical: LogicalExtent, to: Mapping) {
+    pub(super) fn set(&mut self, version: Version, logical: LogicalExtent, to: MapEntry) {
         let rank = self.rank(version);
         let mut row = Row::new();
-        for (ranks, mapping) in self.runs(logical) {
-            if ranks.contains(&rank) {
-                if ranks.start < rank {
-                    row.push((rank - 1, mapping));
+        let mut first = 0;
+        for (last, entry) in self.row(logical) {
+            if (first..=last).contains(&rank) {
+                if first < rank {
+                    row.push((rank - 1, entry));
                 }
                 row.push((rank, to));
             }
-            if ranks.end - 1 != rank {
-                row.push((ranks.end - 1, mapping));
+            if last != rank {
+                row.push((last, entry));
             }
+            first = last + 1;
         }
         self.store(logical, row);
     }
@@ -257,10 +308,11 @@ impl Runs {
         old: PhysicalExtent,
         new: PhysicalExtent,
     ) {
-        let mut row = Row::new();
-        for (ranks, mapping) in self.runs(logical) {
-            let mapping = if mapping.get() == Some(old) { Some(new).into() } else { mapping };
-            row.push((ranks.end - 1, mapping));
+        let mut row = self.row(logical);
+        for (_, entry) in &mut row {
+            if entry.mapping.get() == Some(old) {
+                entry.mapping = Some(new).into();
+            }
         }
         self.store(logical, row);
     }
@@ -269,10 +321,10 @@ impl Runs {
     fn without_removed(&self, row: &Row) -> Row {
         let mut remaining = Row::new();
         let mut first = 0;
-        for &(last, mapping) in row {
+        for &(last, entry) in row {
             let remains = |rank: &usize| self.status(self.order[*rank]) != Status::Removed;
             if let Some(rank) = (first..=last).rfind(remains) {
-                remaining.push((rank, mapping));
+                remaining.push((rank, entry));
             }
             first = last + 1;
         }
@@ -284,11 +336,21 @@ impl Runs {
         if self.removed > 0 {
             row = self.without_removed(&row);
         }
-        let splits = row.windows(2).filter(|pair| pair[0].1 != pair[1].1);
-        let earlier: SmallVec<[_; 8]> =
-            splits.map(|pair| (self.order[pair[0].0], pair[0].1)).collect();
+        let mut earlier = SmallVec::<[_; 8]>::new();
+        let mut marks = SmallVec::<[_; 4]>::new();
+        let mut runs = row.chunk_by(|a, b| a.1 == b.1).peekable();
+        while let Some(&[.., (last, MapEntry { mapping, zeros })]) = runs.next() {
+            if !zeros.is_empty() {
+                marks.push((earlier.len() as u32, zeros));
+            }
+            if runs.peek().is_some() {
+                earlier.push((self.order[last], mapping));
+            } else {
+                self.last.set(logical.0, mapping);
+            }
+        }
         self.earlier.replace(logical, &earlier);
-        self.last.set(logical.0, row[row.len() - 1].1);
+        self.marks.replace(logical, &marks);
     }
 }
 
@@ -306,6 +368,22 @@ impl Runs {
     ) -> impl Iterator<Item = (LogicalExtent, u32, Mapping)> {
         let runs = self.earlier.iter_from(first);
         runs.map(|(logical, last, mapping)| (logical, self.rank(last) as u32, *mapping))
+    }
+
+    /// The zero marks, from logical extent `first` on.
+    pub(super) fn zero_marks(&self, first: u32) -> impl Iterator<Item = ZeroMark> {
+        self.marks.iter_from(first).map(|(logical, run, zeros)| ZeroMark {
+            logical,
+            run,
+            zeros: *zeros,
+        })
+    }
+
+    /// Must follow the runs.
+    pub(super) fn restore_mark(&mut self, ZeroMark { logical, run, zeros }: ZeroMark) -> bool {
+        let found = self.runs(logical).nth(run as usize);
+        let is_mapped = found.is_some_and(|(_, mapping)| mapping.get().is_some());
+        is_mapped && !zeros.is_empty() && self.marks.insert(logical, run, zeros)
     }
 
     /// Must precede the runs.

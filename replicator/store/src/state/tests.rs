@@ -8,6 +8,7 @@ use types::BufMut;
 use super::*;
 use crate::format::checkpoint::{Checkpoint, Counts, Encoder};
 use crate::format::layout::{LogicalExtent, Lsn};
+use crate::format::redirect::Bitmap;
 
 const EXTENT: u64 = 64 << 10;
 /// They lie on both sides of a page boundary.
@@ -21,6 +22,7 @@ struct Model {
     maps: BTreeMap<(ReplicaIndex, Option<SnapshotId>), Map>,
     bases: BTreeMap<PhysicalExtent, (LogicalExtent, PhysicalExtent)>,
     snapshots_only: BTreeSet<ReplicaIndex>,
+    marks: BTreeMap<(ReplicaIndex, Option<SnapshotId>), BTreeMap<LogicalExtent, Bitmap>>,
 }
 
 impl Model {
@@ -70,6 +72,34 @@ impl Model {
         random: &mut kit::Rng,
         state: &PoolState,
     ) -> Option<(ReplicaIndex, Change)> {
+        let (index, change) = self.change_maps(step, random, state)?;
+        let mut head = self.marks.remove(&(index, None)).unwrap_or_default();
+        match change {
+            Change::MarkZeros { first, .. } => {
+                head.entry(first.logical).or_default().set(first.within, true)
+            }
+            Change::Unmap { first, .. } => drop(head.remove(&first)),
+            Change::SnapshotsOnly => head.clear(),
+            Change::Snapshot { snapshot, .. } => {
+                drop(self.marks.insert((index, Some(snapshot)), head.clone()))
+            }
+            Change::Revert { snapshot, .. } => head = self.marks[&(index, Some(snapshot))].clone(),
+            Change::Create { source: Some((of, snapshot)), .. } => {
+                head = self.marks[&(of, Some(snapshot))].clone()
+            }
+            _ => {}
+        }
+        self.marks.insert((index, None), head);
+        self.marks.retain(|version, _| self.maps.contains_key(version));
+        Some((index, change))
+    }
+
+    fn change_maps(
+        &mut self,
+        step: u32,
+        random: &mut kit::Rng,
+        state: &PoolState,
+    ) -> Option<(ReplicaIndex, Change)> {
         let (volume, replica, incarnation) = Default::default();
         let stamp = EraStamp { epoch: Epoch(1), era: Era(1) };
         let create = |source| {
@@ -113,6 +143,10 @@ impl Model {
                 self.maps.get_mut(&(index, None))?.remove(&logical);
                 Change::Unmap { first: logical, count: 1 }
             }
+            (11..13, None) if map.get(&logical).is_some_and(|at| self.is_shared(*at)) => {
+                let first = LogicalBlock { logical, within: random.below(3) as u8 };
+                Change::MarkZeros { first, count: 1 }
+            }
             (_, None) if map.get(&logical).is_none_or(|physical| self.is_shared(*physical)) => {
                 let physical =
                     (0..1000).map(PhysicalExtent).find(|physical| !state.is_used(*physical))?;
@@ -148,6 +182,10 @@ impl Model {
             let versions = state.versions(index);
             let version = state[index].version(snapshot).unwrap().0;
             assert_eq!(versions.mapped(version, 0..u32::MAX).collect::<Map>(), *map);
+            for logical in LOGICAL.map(LogicalExtent) {
+                let zeros = self.marks[&(index, snapshot)].get(&logical).copied();
+                assert_eq!(versions.entry(version, logical).zeros, zeros.unwrap_or_default());
+            }
             assert!(
                 snapshot.is_some()
                     || map
@@ -275,12 +313,12 @@ fn changes_during_a_cleanup_give_the_same_state_as_after_it() {
         }
         let freed = BTreeSet::from_iter(out.freed.iter().copied());
         assert!(freed.len() == out.freed.len() && freed.is_disjoint(&model.needed()));
-        assert!(state.splits >= replayed.splits);
+        assert!(state.splits >= replayed.splits && state.marks >= replayed.marks);
         model.compare_maps(&state);
         if !state.is_freeing() {
             completions += 1;
             model.compare(&state);
-            assert_eq!(state.splits, replayed.splits);
+            assert_eq!((state.splits, state.marks), (replayed.splits, replayed.marks));
         }
         if step % 7 == 0 {
             let restored = through_a_checkpoint(&state);

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::family::{Family, RedirectExtent};
+use super::runs::MapEntry;
 use crate::format::checkpoint::Counts;
 use crate::format::layout::{LogicalBlock, LogicalExtent, PhysicalExtent, ReplicaIndex, Version};
 
@@ -48,7 +49,12 @@ impl<'s> Versions<'s> {
         self.family.counts(self.or_head(version))
     }
 
-    /// The topmost physical extent here. Versions with the same one have the same content.
+    /// Versions with the same entry have the same content here.
+    pub(crate) fn entry(self, version: Option<Version>, logical: LogicalExtent) -> MapEntry {
+        self.family.runs().entry(self.or_head(version), logical)
+    }
+
+    /// The topmost physical extent here.
     pub(crate) fn physical_in(
         self,
         version: Option<Version>,
@@ -93,9 +99,11 @@ impl<'s> Versions<'s> {
         self.physical(logical).is_none_or(|physical| self.family.is_shared(logical, physical))
     }
 
-    /// Whether the family has any redirect or sparse extent.
+    /// Whether the family has any redirect extent, sparse extent or zero mark.
     pub(crate) fn has_holes(self) -> bool {
-        !self.family.redirect_table().is_empty() || !self.family.sparse_table().is_empty()
+        !self.family.redirect_table().is_empty()
+            || !self.family.sparse_table().is_empty()
+            || self.family.runs().marks() > 0
     }
 
     /// The head's extent here, if it is a redirect or sparse extent.
@@ -103,11 +111,13 @@ impl<'s> Versions<'s> {
         self.family.redirect(logical, self.physical(logical)?)
     }
 
-    /// Whether the head's extent is a redirect or sparse extent that does not hold this block.
+    /// Whether the head's extent is a redirect or sparse extent that does not hold this block, or the
+    /// block is marked as zeros. A write to it needs a record in both cases.
     pub(crate) fn is_hole(self, block: LogicalBlock) -> bool {
         let holes =
             self.physical(block.logical).and_then(|at| self.family.holes(block.logical, at));
         holes.is_some_and(|holes| !holes.present.has(block.within))
+            || self.family.runs().zeros(self.head, block.logical).has(block.within)
     }
 
     /// Whether this block of the head was redirected, and may not be durable yet.

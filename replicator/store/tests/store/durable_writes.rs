@@ -1,7 +1,7 @@
 //! Writes whose reply says as much as that of a flush (R29).
 
 use crate::node::{DiskOp, MIB, Node, filled, write};
-use store::{Output, SessionId};
+use store::{Admin, Output, PoolFeature, SessionId};
 use wire::{Durability, Reply, Request, Role};
 
 /// A replica whose first MiB is allocated and flushed.
@@ -61,4 +61,13 @@ fn writes_of_one_commit_share_a_sync() {
     node.complete_all();
     assert_eq!(node.take(session, last), Some(Reply::Done));
     assert_eq!(syncs_for(&mut node, session, Request::Flush), 0);
+}
+
+#[test]
+fn zeros_that_need_no_disk_write_still_cover_earlier_writes() {
+    let (mut node, session) = node();
+    node.admin(Admin::EnableFeature(PoolFeature::ZeroMarks)).unwrap();
+    assert_eq!(node.write(session, 0, filled(4096, 3), 1), Reply::Done);
+    let zeros = write(4 * MIB, filled(4096, 0), 1).with_durability(Durability::Durable);
+    assert_eq!(syncs_for(&mut node, session, zeros), 1);
 }

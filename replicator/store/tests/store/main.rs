@@ -30,3 +30,4 @@ mod snapshots;
 mod sparse;
 mod trace;
 mod write_out;
+mod zero_marks;

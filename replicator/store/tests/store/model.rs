@@ -17,6 +17,7 @@
 use std::collections::BTreeMap;
 
 use kit::Rng;
+use store::PoolFeature::{CopyBack, RedundantJournal, ZeroMarks};
 use store::{Admin, Input, SessionId};
 use types::{BufMut, Epoch, Era, EraStamp, SnapshotId, crc32c};
 use wire::{Reply, Request, Role, SealInfo, WireError};
@@ -98,11 +99,10 @@ struct Model {
 impl Model {
     fn new(seed: u64, zero_unsupported: bool) -> Self {
         let mut node = Node::with_cache(16 * MIB, [4 << 10, 16 << 10, MIB][seed as usize % 3]);
-        if !seed.is_multiple_of(5) {
-            node.admin(Admin::EnableFeature(store::PoolFeature::CopyBack)).unwrap();
-        }
-        if !seed.is_multiple_of(4) {
-            node.admin(Admin::EnableFeature(store::PoolFeature::RedundantJournal)).unwrap();
+        for (feature, omitted_every) in [(CopyBack, 5), (RedundantJournal, 4), (ZeroMarks, 7)] {
+            if !seed.is_multiple_of(omitted_every) {
+                node.admin(Admin::EnableFeature(feature)).unwrap();
+            }
         }
         if zero_unsupported {
             node.fail(|op| matches!(op, DiskOp::Zero { .. }).then_some(95));

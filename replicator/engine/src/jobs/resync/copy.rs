@@ -1,6 +1,9 @@
 //! Copies one region, or part of one, to a resync target (R19, R21). It hashes the range on both
 //! sides, reads the blocks that differ from the source, and writes them to the target. If either side has a
 //! bad block, the range is copied [block by block](bad_blocks) instead.
+//!
+//! Data with holes are first compared with the target's blocks. Writing the unchanged blocks beside a discarded
+//! one would give the target its own copy of an extent that the source still shares (R24).
 
 use super::bad_blocks::{self, Action, History, SourceBlock};
 use super::hashes::Hashes;
@@ -8,7 +11,7 @@ use super::what_to_copy::{self, Segment, Span};
 use crate::api::Output;
 use crate::core::{Answer, Core, Job, Mask, Outcome, Purpose, is_unreadable};
 use std::collections::BTreeMap;
-use types::{BLOCK, Buf, SnapshotId, crc32c};
+use types::{BLOCK, Buf, Era, SnapshotId, crc32c};
 use wire::{Block, Digest, Reply, Request, WireError};
 
 const MISMATCH: &str = "a reply did not match its request";
@@ -84,6 +87,8 @@ pub(super) struct RegionCopy {
     opened_with_target: Mask,
     /// By offset, the actions that need another step once their request is answered.
     unfinished: BTreeMap<u64, Action>,
+    /// By offset, the data with holes for which the target has yet to report its blocks.
+    comparing: BTreeMap<u64, Buf>,
     /// The offset of a block for which the plan is [`Action::Withhold`].
     withheld: Option<u64>,
     is_source_damaged: bool,
@@ -101,6 +106,7 @@ impl RegionCopy {
             sources: Mask::default(),
             opened_with_target: Mask::default(),
             unfinished: BTreeMap::new(),
+            comparing: BTreeMap::new(),
             withheld: None,
             is_source_damaged: false,
             writes_to_source: false,
@@ -142,7 +148,7 @@ impl RegionCopy {
         }
     }
 
-    /// Handles an answer, and adds the bytes that the target has written to `copied`.
+    /// Handles an answer, and adds to `copied` the bytes from the source that the target now has.
     pub fn answered(&mut self, core: &mut Core, answer: Answer, copied: &mut u64) -> Copied {
         let Answer { member, request, outcome, .. } = answer;
         self.in_flight -= 1;
@@ -160,7 +166,7 @@ impl RegionCopy {
             Outcome::Replied(reply) => {
                 let handled = match reply {
                     Reply::Done => self.change_confirmed(core, member, request, copied),
-                    reply => self.read_answered(core, member, request, reply),
+                    reply => self.read_answered(core, member, request, reply, copied),
                 };
                 if let Err(reason) = handled {
                     return Copied::Failed(reason.into());
@@ -188,6 +194,7 @@ impl RegionCopy {
         member: usize,
         request: Option<Request>,
         reply: Reply,
+        copied: &mut u64,
     ) -> Result<(), &'static str> {
         match (reply, request, &mut self.stage) {
             (Reply::Hashes(found), _, Stage::Hashing(hashes)) if hashes.fit(&found) => {
@@ -197,6 +204,12 @@ impl RegionCopy {
                 if blocks.is_empty() || blocks.len() as u64 == self.region.len / BLOCK =>
             {
                 reports.push(Report { member, blocks });
+            }
+            (Reply::Blocks(blocks), Some(Request::Check { offset, len, .. }), Stage::Copying)
+                if blocks.is_empty() || blocks.len() as u64 == u64::from(len) / BLOCK =>
+            {
+                let data = self.comparing.remove(&offset).ok_or(MISMATCH)?;
+                *copied += self.write_lacking(core, offset, &data, &blocks);
             }
             (Reply::Mark(mark), _, Stage::Checking(_)) => {
                 if mark.lists(core.member(self.region.target).spec.replica) {
@@ -389,6 +402,15 @@ impl RegionCopy {
         let Region { source, target, snapshot, .. } = self.region;
         match self.unfinished.remove(&offset) {
             // Only reads from the target are recorded, so these data come from a source.
+            None if matches!(self.stage, Stage::Copying) && what_to_copy::has_holes(data) => {
+                self.comparing.insert(offset, data.clone());
+                let len = data.len() as u32;
+                self.send(
+                    core,
+                    target,
+                    Request::Check { snapshot: None, base: None, offset, len, trust: false },
+                );
+            }
             None => self.write(core, target, offset, data, crc),
             Some(Action::CopyBack) => {
                 self.writes_to_source = true;
@@ -422,23 +444,50 @@ impl RegionCopy {
 
     /// Writes the `data` that were read at `offset` to member `to`.
     fn write(&mut self, core: &mut Core, to: usize, offset: u64, data: &Buf, crc: u32) {
-        for Segment { range, is_zeros } in what_to_copy::segments(data) {
-            let offset = offset + range.start as u64;
-            let request = if is_zeros {
-                // Keep the target thin, so that it needs no more space than the source.
-                Request::WriteZeroes { offset, len: range.len() as u64, era: core.era() }
-            } else {
-                let whole = range.len() == data.len();
-                let data = data.slice(range);
-                let crc = if whole { crc } else { crc32c(data.as_slice()) };
-                Request::write(offset, data, crc, core.era())
-            };
-            self.send(core, to, request);
+        for segment in what_to_copy::segments(data) {
+            let crc = if segment.range.len() == data.len() { Some(crc) } else { None };
+            self.send(core, to, segment_request(offset, data, segment, crc, core.era()));
         }
+    }
+
+    /// Writes those of the `data` at `offset` that differ from the target's `blocks`. Returns the number of
+    /// the other bytes.
+    fn write_lacking(&mut self, core: &mut Core, offset: u64, data: &Buf, blocks: &[Block]) -> u64 {
+        // A target that stores nothing here has nothing to keep shared, so it gets few large writes.
+        let segments = if blocks.is_empty() {
+            what_to_copy::segments(data)
+        } else {
+            what_to_copy::lacking(data, blocks, core.config().instance)
+        };
+        let mut present = data.len();
+        for segment in segments {
+            present -= segment.range.len();
+            let request = segment_request(offset, data, segment, None, core.era());
+            self.send(core, self.region.target, request);
+        }
+        present as u64
     }
 
     fn send(&mut self, core: &mut Core, member: usize, request: Request) {
         self.in_flight += 1;
         core.send_to(member, self.purpose, request);
     }
+}
+
+/// The request that writes one segment of the `data` at `offset`. `crc` is that of the segment, if it is known.
+fn segment_request(
+    offset: u64,
+    data: &Buf,
+    segment: Segment,
+    crc: Option<u32>,
+    era: Era,
+) -> Request {
+    let offset = offset + segment.range.start as u64;
+    if segment.is_zeros {
+        // Keep the target thin, so that it needs no more space than the source.
+        return Request::WriteZeroes { offset, len: segment.range.len() as u64, era };
+    }
+    let data = data.slice(segment.range);
+    let crc = crc.unwrap_or_else(|| crc32c(data.as_slice()));
+    Request::write(offset, data, crc, era)
 }

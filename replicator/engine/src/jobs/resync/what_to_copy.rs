@@ -7,10 +7,10 @@ use core::ops::Range;
 use std::collections::BTreeSet;
 use types::plant::{Bug, planted};
 use types::{
-    Buf, DIRTY_CHUNK as CHUNK, Epoch, Era, EraStamp, HASH_BLOCK, MAX_IO, REGION, SnapshotId,
-    is_zeros,
+    BLOCK, Buf, DIRTY_CHUNK as CHUNK, EngineInstance, Epoch, Era, EraStamp, HASH_BLOCK, MAX_IO,
+    REGION, SnapshotId, content_hash, crc32c, is_zeros,
 };
-use wire::StoredSnapshot;
+use wire::{Block, Digest, StoredSnapshot};
 
 /// Consecutive bytes that one request reads from the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -132,10 +132,45 @@ pub(super) fn spans(offset: u64, len: u64, blocks: Vec<u64>) -> Vec<Span> {
     spans
 }
 
-/// Consecutive hash blocks of a buffer, of which either all or none consist of zeros.
+/// Consecutive blocks of a buffer, of which either all or none consist of zeros.
 pub(super) struct Segment {
     pub range: Range<usize>,
     pub is_zeros: bool,
+}
+
+/// Whether `data` has both blocks of zeros and other blocks. The source may then have only discarded the
+/// former, and still share the latter with a snapshot or clone (R24).
+pub(super) fn has_holes(data: &Buf) -> bool {
+    data.as_slice().chunks(BLOCK as usize).any(is_zeros) && !is_zeros(data.as_slice())
+}
+
+/// The parts of `data` that a target lacks, given the state of each of its `blocks` with digests keyed by
+/// `key`. Each part has only blocks of zeros, or none.
+pub(super) fn lacking(data: &Buf, blocks: &[Block], key: EngineInstance) -> Vec<Segment> {
+    let mut segments: Vec<Segment> = Vec::new();
+    for (nth, (bytes, state)) in data.as_slice().chunks(BLOCK as usize).zip(blocks).enumerate() {
+        let is_zeros = is_zeros(bytes);
+        let is_present = match *state {
+            // The check has no base, so a shared block is unallocated.
+            Block::Shared | Block::Verified(Digest::ZEROS) => is_zeros,
+            Block::Verified(Digest { crc, hash }) => {
+                crc == crc32c(bytes) && hash == content_hash(key, bytes) as u64
+            }
+            Block::Unverified(_) | Block::Damaged { .. } | Block::Lost => false,
+        };
+        if is_present {
+            continue;
+        }
+        let start = nth * BLOCK as usize;
+        let end = start + bytes.len();
+        match segments.last_mut() {
+            Some(last) if last.range.end == start && last.is_zeros == is_zeros => {
+                last.range.end = end
+            }
+            _ => segments.push(Segment { range: start..end, is_zeros }),
+        }
+    }
+    segments
 }
 
 /// Splits `data` into the parts that are sent as data and those that are sent as zeros.

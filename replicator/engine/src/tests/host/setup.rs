@@ -38,7 +38,7 @@ fn formatted(size: u64) -> Image {
     store::format(&mut drive, &options).unwrap();
     let image = Image { disk: drive.disk, boot: 1 };
     let mut host = Host::on(image, ReplicaId::default(), Rng::from_seed(0));
-    for feature in [PoolFeature::CopyBack, PoolFeature::RedundantJournal] {
+    for feature in [PoolFeature::CopyBack, PoolFeature::RedundantJournal, PoolFeature::ZeroMarks] {
         host.admin(Admin::EnableFeature(feature));
     }
     host.image()
@@ -154,7 +154,7 @@ impl Host {
         let neighbour = self.add_neighbour(free);
         let session = self.open_session(neighbour);
         for offset in (0..free).step_by(EXTENT as usize) {
-            let request = write_request(offset / BLOCK, 0, Era(1));
+            let request = write_request(offset / BLOCK, 1, Era(1));
             self.begin(Input::Request { session, seq: FIRST_ID, request });
         }
         self.complete_all();

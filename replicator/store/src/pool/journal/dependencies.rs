@@ -35,6 +35,7 @@ impl Dependencies {
             Change::Map { logical, .. }
             | Change::MapSparse { logical, .. }
             | Change::Merged { logical, .. }
+            | Change::MarkZeros { first: LogicalBlock { logical, .. }, .. }
             | Change::Redirected { first: LogicalBlock { logical, .. }, .. } => {
                 self.maps.insert(logical.0..logical.0 + 1, record);
             }

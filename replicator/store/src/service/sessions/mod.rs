@@ -335,8 +335,8 @@ impl Sessions {
 
     /// The replica's running writes that have not asked to be durable.
     pub(super) fn cached_writes(&self, index: ReplicaIndex) -> Vec<Key> {
-        self.keys(|Pending { op, submitted, .. }| {
-            *submitted && op.replica() == index && op.needs_sync() && !op.kind().is_durable_write()
+        self.keys(|Pending { op, .. }| {
+            op.replica() == index && op.needs_sync() && !op.kind().is_durable_write()
         })
     }
 
@@ -448,11 +448,12 @@ impl Sessions {
             pool.write_finished(index);
         }
         pending.op.become_flush();
-        pending.submitted = false;
-        if let Some(replica) = self.replicas.get_mut(&index) {
+        if std::mem::take(&mut pending.submitted)
+            && let Some(replica) = self.replicas.get_mut(&index)
+        {
             replica.submitted -= 1;
+            self.try_seal(pool, index, out);
         }
-        self.try_seal(pool, index, out);
     }
 
     /// Completes a request with `reply`, or with the error that it encountered.

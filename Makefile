@@ -10,8 +10,8 @@ other_bins = $(addprefix --bin holdfast-,controller bench join leave handover)
 programs = $(if $(filter lab,$(PROFILE)),scripts/cargo build $(demo_bins) $(other_bins),$(shipped) -p lab)
 lab = target/$(PROFILE)/holdfast-lab
 
-.PHONY: demo kubernetes check test test-cluster prove one soak bench csi-sanity conformance kubernetes-e2e programs release upgrade-test \
-  build deny
+.PHONY: demo kubernetes check test test-cluster prove one soak bench instructions csi-sanity conformance kubernetes-e2e programs release \
+  upgrade-test build deny
 
 # A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover. `holdfast backup` is left out of the build.
 demo:
@@ -43,7 +43,7 @@ test-cluster:
 # All long tests, in parts whose results are recorded (docs/reliability.md). It skips parts that have passed on the present code.
 # `make prove PART=simulator` continues one suite, and PART=simulator-3 runs one part.
 prove:
-	./scripts/prerequisites tests cluster prove conformance
+	./scripts/prerequisites tests cluster prove conformance instructions
 	./scripts/prove $(PART)
 
 # The tests of any suite but Kubernetes whose names contain TEST, with their output: `make one TEST=restart::killed_fd_store`.
@@ -88,6 +88,13 @@ bench:
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
 	  $(bench) compare $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(if $(QUICK)$(OPTIONS),$(OPTIONS),--page docs/performance.md)
 	$(bench) scale $(if $(QUICK),--volumes 1000)
+
+# Instructions per request of a bare disk, DRBD, the last release and this build, in an emulated machine (docs/benchmarks.md).
+# `make instructions OPTIONS="--systems this"` measures only this build, and OPTIONS=--record rewrites the recorded counts.
+instructions:
+	./scripts/prerequisites instructions
+	scripts/cargo build $(addprefix --bin ,replicator fd-store holdfast instructions)
+	target/lab/instructions $(OPTIONS)
 
 # The files of a release for amd64 and arm64, in target/dist (docs/install.md). Needs Debian on x86-64.
 ARM = aarch64-unknown-linux-gnu

@@ -7,6 +7,7 @@
 #![deny(unsafe_op_in_unsafe_fn)]
 #![deny(clippy::undocumented_unsafe_blocks)]
 
+pub mod aio;
 pub mod block_map;
 pub mod clock;
 pub mod devnode;

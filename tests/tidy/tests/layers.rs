@@ -117,6 +117,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("crash", &["types", "wire", "store", "metadata", "replicator", "kit"]),
     ("terabytes", &["types", "wire", "store", "kit"]),
     ("fuzz", &["kit"]),
+    ("instructions", &["types", "hostio"]),
     ("e2e", &["types", "client", "proto", "lab", "wire", "metadata", "hostio", "kit"]),
     (
         "sim",

@@ -8,8 +8,7 @@
 use crate::trend::{Latency, Trend};
 use core::time::Duration;
 use hostio::tcp_info::TcpInfo;
-use std::collections::HashMap;
-use types::{BlockOp, Instant, NodeId, VolumeId};
+use types::{BlockOp, FixedMap, Instant, NodeId, VolumeId};
 
 /// Upper bounds, inclusive, of the buckets of [`Counts::buckets`]: from an NVMe disk to an engine's timeout.
 pub const LATENCY_BOUNDS: [Duration; 14] = [
@@ -102,8 +101,7 @@ struct InFlight {
 /// Counts the requests to one volume or disk. Requests in flight must have distinct ids.
 #[derive(Debug, Default)]
 pub(crate) struct Meter {
-    /// Peers cannot choose the ids, so a fast hash is safe.
-    in_flight: HashMap<u64, InFlight, foldhash::fast::FixedState>,
+    in_flight: FixedMap<u64, InFlight>,
     ended: IoStatistics,
     trend: Trend,
 }
@@ -127,7 +125,7 @@ impl Meter {
             Operation::Discard(bytes) => (&mut self.ended.discard, bytes),
         };
         let took = now.since(begun);
-        counts.buckets[LATENCY_BOUNDS.partition_point(|bound| *bound < took)] += 1;
+        counts.buckets[LATENCY_BOUNDS.iter().take_while(|bound| **bound < took).count()] += 1;
         counts.time += took;
         self.trend.record(now, took, bytes);
         if succeeded {

@@ -7,6 +7,9 @@ use types::{Panic, VolumeId};
 /// A ring implements it, so that it sees them in order with the I/O that they cause. The daemon's ring
 /// keeps the empty defaults, which generate no code.
 pub trait Observer {
+    /// Whether the thread checks its invariants after each turn, which visits every volume and connection.
+    const CHECKS_INVARIANTS: bool = cfg!(test);
+
     fn store_input(&mut self, _: &store::Input) {}
 
     fn store_outputs(&mut self, _: &[store::Output]) {}

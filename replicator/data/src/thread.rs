@@ -120,11 +120,15 @@ impl<R: Ring + Observer + 'static> Thread<R> {
         }
         loop {
             self.take_commands()?;
-            self.disconnect_removed_nodes();
+            if self.net.has_new_removals() {
+                self.disconnect_removed_nodes();
+            }
             // Inputs go before timers, so that no timeout fires for a reply that has arrived.
             self.process_work();
             self.fire_timers();
-            self.process_work();
+            if self.cx.has_work() {
+                self.process_work();
+            }
             self.flush();
             // Flushing may have closed a connection, and so have queued work.
             if !self.cx.has_work() {
@@ -133,23 +137,33 @@ impl<R: Ring + Observer + 'static> Thread<R> {
         }
         self.run_as(Part::Store, |thread| {
             thread.store.persist(&mut thread.store_outputs);
-            thread.route_store_outputs();
+            if !thread.store_outputs.is_empty() {
+                thread.route_store_outputs();
+            }
         });
-        debug_assert!(!self.cx.has_work(), "work is queued at the end of a turn");
+        if R::CHECKS_INVARIANTS {
+            self.check_invariants();
+        }
         ControlFlow::Continue(())
+    }
+
+    fn check_invariants(&mut self) {
+        assert!(!self.cx.has_work(), "work is queued at the end of a turn");
+        if let Some(deadline) = self.alarm_deadline() {
+            let alarm = self.cx.alarm().deadline();
+            assert!(alarm.is_some_and(|at| at <= deadline), "{alarm:?} misses {deadline:?}");
+        }
     }
 
     /// When the next turn is due, if nothing happens until then.
     pub fn deadline(&mut self) -> Option<Instant> {
-        let alarm = self.cx.alarm().deadline();
-        debug_assert!(self.alarm_deadline().is_none_or(|at| alarm.is_some_and(|by| by <= at)));
         let deadlines = [
             self.store.deadline(),
             self.scheduler.deadline(self.cx.now()),
             self.net.flow_deadline(),
             self.net.accept_deadline(),
             self.sealers.deadline(),
-            alarm,
+            self.cx.alarm().deadline(),
         ];
         deadlines.into_iter().flatten().min()
     }
@@ -321,6 +335,7 @@ impl<R: Ring + Observer + 'static> Thread<R> {
     }
 
     /// Breaks the connections with removed nodes. Engines reconnect as after any other break.
+    #[cold]
     fn disconnect_removed_nodes(&mut self) {
         for owner in self.net.revoked() {
             self.net.abort(&mut self.cx, owner);

@@ -6,9 +6,9 @@
 
 use crate::queue::{Class, FairQueue, Lane};
 use core::time::Duration;
-use std::collections::{BTreeMap, HashMap};
-use types::Instant;
+use std::collections::BTreeMap;
 use types::plant::{Bug, planted};
+use types::{FixedMap, Instant};
 use wire::{Durability, Request};
 
 /// The longest request in the small lane, in bytes.
@@ -129,7 +129,7 @@ impl InFlight {
 #[derive(Default)]
 struct Link {
     /// By sequence number.
-    passed: HashMap<u64, Passed, foldhash::fast::FixedState>,
+    passed: FixedMap<u64, Passed>,
     /// The cost of `passed`.
     in_flight: InFlight,
     /// Unanswered foreground requests of at most [`SMALL`] bytes, in any lane.

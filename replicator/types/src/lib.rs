@@ -40,6 +40,10 @@ pub use time::Instant;
 pub use timeouts::{IO_TIMEOUT_SECONDS, InvalidTimeout, Timeouts};
 pub use units::*;
 
+/// A hash map whose order is the same in every run, as state machines need. A tenant must not choose its keys.
+#[allow(clippy::disallowed_types)]
+pub type FixedMap<K, V> = std::collections::HashMap<K, V, foldhash::fast::FixedState>;
+
 /// CRC32C (Castagnoli) of `bytes`, the checksum of every frame, block and record (R15, R23).
 #[must_use]
 pub fn crc32c(bytes: &[u8]) -> u32 {

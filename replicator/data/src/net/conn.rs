@@ -277,7 +277,9 @@ impl Conn {
         if bytes == 0 {
             self.close(ring);
         }
-        self.decode(None, ring, events);
+        if self.tls.is_none() {
+            self.decode(None, ring, events);
+        }
     }
 
     /// Passes received bytes to TLS, or starts the handshake if there are none.

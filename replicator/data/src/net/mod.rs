@@ -219,7 +219,7 @@ impl Connections {
     /// connection is left to flush. The caller must then call [`Self::resume`].
     pub(crate) fn flush_next(&mut self, cx: &mut Context) -> Option<u32> {
         loop {
-            if self.unflushed.is_empty() {
+            if self.unflushed.is_empty() && !self.peers.is_idle() {
                 self.release(cx);
             }
             let owner = self.unflushed.pop()?;
@@ -433,13 +433,16 @@ impl Connections {
         cx.report(DataEvent::Refused { peer, reason: reason.to_string(), suppressed });
     }
 
-    /// Returns the connections with removed nodes, if a node was removed since the last call.
-    pub(crate) fn revoked(&mut self) -> Vec<u32> {
-        if !self.access.has_new_removals() {
-            return Vec::new();
-        }
+    /// Returns the connections with removed nodes.
+    pub(crate) fn revoked(&self) -> Vec<u32> {
         let revoked = self.conns.iter().filter(|(_, conn)| !self.access.admits(conn));
         revoked.map(|(owner, _)| *owner).collect()
+    }
+
+    /// Whether a node was removed from the cluster since the last call.
+    #[inline]
+    pub(crate) fn has_new_removals(&mut self) -> bool {
+        self.access.has_new_removals()
     }
 
     // ---- closing -----------------------------------------------------------------------------

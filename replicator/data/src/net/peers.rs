@@ -172,9 +172,7 @@ impl Peers {
     /// Calls `send` for each fragment whose turn has come, with its connection and with whether it
     /// completes the reply to a request.
     pub(super) fn release(&mut self, cx: &Context, mut send: impl FnMut(u32, Encoded, bool)) {
-        if std::mem::replace(&mut self.is_idle, true) {
-            return;
-        }
+        self.is_idle = true;
         let now = cx.now();
         let interactive = cx.is_interactive();
         let busy_peers = self.peers.values().filter(|peer| now < peer.busy_until).count();
@@ -190,6 +188,11 @@ impl Peers {
             }
             self.is_idle &= peer.is_idle();
         }
+    }
+
+    /// Whether [`Self::release`] would find nothing to do.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_idle
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {

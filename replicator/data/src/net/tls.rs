@@ -43,6 +43,8 @@ pub(super) struct Tls {
 enum Step {
     /// Another step may make progress.
     Again,
+    /// Plaintext was passed on.
+    Read,
     /// More input from the peer is needed, or there is nothing left to do.
     Done,
 }
@@ -110,7 +112,8 @@ impl Tls {
     pub(super) fn advance(&mut self, text: &mut impl FnMut(&[u8])) -> Result<(), rustls::Error> {
         loop {
             match self.step(text) {
-                Ok(Step::Again) => {}
+                Ok(Step::Read) if self.ready && self.start == self.end => return Ok(()),
+                Ok(Step::Again | Step::Read) => {}
                 Ok(Step::Done) => return Ok(()),
                 Err(error) => {
                     self.collect_alert();
@@ -125,7 +128,7 @@ impl Tls {
         // rustls emits the alert before it looks at the input again, which must still be in the
         // buffer.
         for _ in 0..4 {
-            if !matches!(self.step(&mut |_| {}), Ok(Step::Again)) {
+            if !matches!(self.step(&mut |_| {}), Ok(Step::Again | Step::Read)) {
                 return;
             }
         }
@@ -217,7 +220,7 @@ fn act_on<Data>(
                     Err(error) => return (discard, Err(error)),
                 }
             }
-            Step::Again
+            Step::Read
         }
         ConnectionState::EncodeTlsData(mut data) => {
             let before = outgoing.len();

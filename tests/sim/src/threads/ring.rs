@@ -110,6 +110,8 @@ impl Ring for SimRing {
 }
 
 impl Observer for SimRing {
+    const CHECKS_INVARIANTS: bool = true;
+
     fn store_input(&mut self, input: &store::Input) {
         if let store::Input::Admin { op, admin: store::Admin::SetCatalog { .. } } = input {
             self.catalog_writes.insert(*op);

@@ -46,6 +46,8 @@ pub struct Uring {
     disk_io: usize,
     /// Whether the kernel has `IORING_ENTER_NO_IOWAIT` (Linux 6.15).
     has_no_iowait: bool,
+    /// Whether the kernel is known to have `IORING_RECVSEND_POLL_FIRST` (Linux 5.19).
+    has_poll_first: bool,
     /// A single-issuer ring belongs to the thread that created it.
     _thread: PhantomData<Rc<()>>,
 }
@@ -74,6 +76,8 @@ impl Uring {
         let mut ring = Self {
             disk_io: 0,
             has_no_iowait,
+            // That flag cannot be probed. This feature came with Linux 6.10.
+            has_poll_first: uring.params().is_feature_recvsend_bundle(),
             uring,
             slots: Vec::new(),
             free: Vec::new(),
@@ -177,7 +181,9 @@ impl Uring {
             Err(error) if is_transient(&error) => {}
             Err(error) => return Err(error),
         }
-        out.extend(self.ready.drain(..));
+        while let Some(completion) = self.ready.pop_front() {
+            out.push(completion);
+        }
         self.reap(out);
         Ok(())
     }
@@ -198,11 +204,15 @@ impl Uring {
     fn push_slot(&mut self, index: usize) {
         let slot = &mut self.slots[index];
         let data = user_data(index, slot.generation);
-        let entry = slot.entry().user_data(data);
+        let entry = slot.entry(self.has_poll_first).user_data(data);
         self.push(entry);
     }
 
     fn push(&mut self, entry: squeue::Entry) {
+        // SAFETY: as in `push_backlog`.
+        if self.backlog.is_empty() && unsafe { self.uring.submission().push(&entry) }.is_ok() {
+            return;
+        }
         self.backlog.push_back(entry);
         self.push_backlog();
     }

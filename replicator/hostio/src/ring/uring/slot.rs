@@ -12,6 +12,8 @@ use types::BufMut;
 const CHUNK: usize = 1 << 30;
 /// Buffers per sendmsg (the kernel's UIO_MAXIOV); more are resumed.
 const MAX_IOV: usize = 1024;
+/// `IORING_RECVSEND_POLL_FIRST`: wait for data without trying to receive first.
+const POLL_FIRST: u16 = 1;
 
 pub(super) enum Work {
     /// An operation submitted by the ring's user.
@@ -88,12 +90,12 @@ impl Slot {
 
     /// The submission entry for the remaining work. Its pointers stay valid until `work` is taken
     /// out.
-    pub(super) fn entry(&mut self) -> squeue::Entry {
+    pub(super) fn entry(&mut self, has_poll_first: bool) -> squeue::Entry {
         let flags = if self.may_block { squeue::Flags::ASYNC } else { squeue::Flags::empty() };
-        self.request().flags(flags)
+        self.request(has_poll_first).flags(flags)
     }
 
-    fn request(&mut self) -> squeue::Entry {
+    fn request(&mut self, has_poll_first: bool) -> squeue::Entry {
         let Self { work, done, iov, msg, addr, .. } = self;
         let done = *done;
         match work {
@@ -146,6 +148,8 @@ impl Slot {
                     let rest = &mut buf.as_mut_slice()[*start..];
                     opcode::Recv::new(raw(fd), rest.as_mut_ptr(), chunk(rest.len()))
                         .flags(if *all { libc::MSG_WAITALL } else { 0 })
+                        // The previous receive has usually just emptied the socket.
+                        .ioprio(if has_poll_first && !*all { POLL_FIRST } else { 0 })
                         .build()
                 }
                 Op::Send { fd, bufs } => {

@@ -26,11 +26,11 @@
 //! Zeros are never written ahead. If the disk cannot zero a range by itself, all free extents count
 //! as backed, and first writes use them as sparse extents (docs/decisions/0070-sparse-extents.md).
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use types::Instant;
+use types::{FixedMap, Instant};
 
 use super::extent_set::ExtentSet;
 use crate::format::layout::{Layout, PhysicalExtent};
@@ -87,7 +87,7 @@ pub(super) struct Alloc {
     /// failures while others succeeded.
     suspects: BTreeMap<u32, u32>,
     /// The number of I/Os in flight on each extent that has any.
-    pins: HashMap<u32, u32, foldhash::fast::FixedState>,
+    pins: FixedMap<u32, u32>,
     /// Released, but pinned.
     pinned: BTreeSet<PhysicalExtent>,
 }
@@ -120,7 +120,7 @@ impl Alloc {
             retry: None,
             failures: 0,
             suspects: BTreeMap::new(),
-            pins: HashMap::default(),
+            pins: FixedMap::default(),
             pinned: BTreeSet::new(),
         };
         alloc.add(0..layout.extents, preallocated, used);

@@ -3,7 +3,7 @@
 //!
 //! Checked:
 //! - No read goes to a replica that has yet to answer an acknowledged write of the same bytes (R28).
-//! - An ordered flush succeeds only after the replies to all client writes before it on its link (R29).
+//! - An ordered flush succeeds only after the replies to all plain client writes before it on its link (R29).
 
 mod state;
 

@@ -4,13 +4,14 @@ use core::ops::Range;
 use engine::LinkId;
 use std::collections::BTreeMap;
 use types::Buf;
-use wire::Request;
+use wire::{Durability, Request};
 
 /// A client's write that a replica has yet to answer.
 #[derive(Debug)]
 pub(in crate::check) struct Write {
     pub(in crate::check) offset: u64,
     pub(in crate::check) data: Buf,
+    is_durable: bool,
 }
 
 impl Write {
@@ -23,7 +24,7 @@ impl Write {
 pub(crate) struct Order {
     /// By link and sequence number.
     writes: BTreeMap<(LinkId, u64), Write>,
-    /// For each ordered flush, the sequence numbers of the writes that were in flight when it was sent.
+    /// For each ordered flush, the sequence numbers of the plain writes that were in flight when it was sent.
     flushes: BTreeMap<(LinkId, u64), Vec<u64>>,
     /// The bytes of the acknowledged writes that a member may lack, by slot.
     unreplicated: BTreeMap<usize, Range<u64>>,
@@ -33,11 +34,15 @@ impl Order {
     /// Records a request that is not background work.
     pub(in crate::check) fn sent(&mut self, link: LinkId, seq: u64, request: &Request) {
         match request {
-            Request::Write { offset, data, .. } => {
-                self.writes.insert((link, seq), Write { offset: *offset, data: data.clone() });
+            Request::Write { offset, data, durability, .. } => {
+                let is_durable = *durability != Durability::Cached;
+                self.writes
+                    .insert((link, seq), Write { offset: *offset, data: data.clone(), is_durable });
             }
             Request::OrderedFlush => {
-                let earlier = self.writes_on(link).map(|(seq, _)| seq).collect();
+                // A durable write that is complete may wait for the same sync as the flush, or a later one.
+                let plain = self.writes_on(link).filter(|(_, write)| !write.is_durable);
+                let earlier = plain.map(|(seq, _)| seq).collect();
                 self.flushes.insert((link, seq), earlier);
             }
             _ => {}

@@ -119,7 +119,11 @@ impl RecentChanges {
     }
 
     fn retain(&mut self, keep: impl Fn(&Confirmed) -> bool) {
-        self.writes.retain(&keep);
-        self.zeroings.retain(&keep);
+        for list in [&mut self.writes, &mut self.zeroings] {
+            // Most writes remove nothing, and looking is several times cheaper than `retain`.
+            if !list.iter().all(&keep) {
+                list.retain(&keep);
+            }
+        }
     }
 }

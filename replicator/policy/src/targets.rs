@@ -6,7 +6,7 @@
 mod tests;
 
 use crate::capacity::{self, Pools, Reservations, Shortage};
-use crate::family::{Family, Seed, arriving, in_sync};
+use crate::family::{Family, Seed, arriving};
 use crate::paths::BrokenPaths;
 use crate::snapshot::readable_replicas;
 use core::cell::Cell;
@@ -296,20 +296,18 @@ impl<'s> Targets<'s> {
         let mut chosen = place(false).or_else(|_| place(true))?;
         if !chosen.iter().any(|at| sources.contains(at)) {
             chosen.push(temporary);
-        } else if self.will_offer_seed(snapshot) {
-            // Only the creation knows the node that a pinned volume must have its first replica on.
-            let pinned = chosen.first().copied().filter(|_| request.pinned);
-            chosen.retain(|at| sources.contains(at) || Some(*at) == pinned);
+        } else if !request.pinned && self.will_offer_seed(snapshot) {
+            // A pinned volume needs all its replicas now, because they become its node affinity.
+            chosen.retain(|at| sources.contains(at));
         }
         Ok(chosen)
     }
 
-    /// Whether `snapshot` is about to be copied to another pool, or will be unless a replica returns.
+    /// Whether `snapshot` is about to be copied to another pool.
     fn will_offer_seed(&self, snapshot: &Snapshot) -> bool {
         let Some(source) = self.state.volumes.get(&snapshot.volume) else { return false };
-        let is_degraded = in_sync(self.state, source).count() < source.repl as usize;
         self.state.version >= ClusterVersion::LAST_COPY
-            && (is_degraded || arriving(self.state, source).next().is_some())
+            && arriving(self.state, source).next().is_some()
     }
 
     /// The pool for another replica of `volume`, outside the zones of `apart_from` if possible.

@@ -3,7 +3,7 @@
 //! The write will wait for free space ([`super::space_wait`]), but the replicas must be identical
 //! again before its range lock is released. The engine reads the old data from a member that
 //! refused the write, and writes it to those that completed it. The range is already allocated
-//! there, so that cannot run out of space.
+//! there, unless the write had only zeros. A member that runs out of space then is expelled.
 
 use super::state::Foreground;
 use super::write;

@@ -5,7 +5,6 @@ use super::*;
 use crate::meta::scrub::SharedWal;
 use metadata::{ClusterVersion, Membership};
 use std::fs::{self, OpenOptions};
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use tempfile::TempDir;
 use uuid::Uuid;

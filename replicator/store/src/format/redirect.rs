@@ -32,6 +32,10 @@ impl Bitmap {
         Self(std::array::from_fn(|word| self.0[word] ^ other.0[word]))
     }
 
+    pub(crate) fn is_subset_of(self, other: Self) -> bool {
+        self.0.iter().zip(other.0).all(|(own, other)| own & !other == 0)
+    }
+
     pub(crate) fn is_empty(self) -> bool {
         self == Self::default()
     }

@@ -117,7 +117,7 @@ fn drop_snapshot(pool: &Pool, replica: ReplicaId, snapshot: SnapshotId) -> Plan 
 fn keep_snapshots_only(pool: &Pool, replica: ReplicaId) -> Result<Plan, StoreError> {
     let index = find(pool, replica)?;
     let state = pool.state();
-    if !state.can_remap(state.versions(index).counts(None).shared()) {
+    if !state.can_empty_head(index) {
         return Err(StoreError::MapsFull);
     }
     if state[index].attrs().snapshots_only {

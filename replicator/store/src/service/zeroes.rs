@@ -1,7 +1,8 @@
 //! Discard and write-zeroes requests (R24). Fully covered extents are unmapped. A partly covered
 //! extent gets a zero mark if it is shared (docs/decisions/0134-zero-marks.md), and is otherwise overwritten
-//! in place, so no request takes an extent. Without [`PoolFeature::ZeroMarks`], a shared extent is redirected
-//! as for a write. Unallocated ranges do not change, so they do not even need a write-intent record.
+//! in place, so no request takes an extent. Without [`PoolFeature::ZeroMarks`] or room in the extent maps, a
+//! shared extent is redirected as for a write. Unallocated ranges do not change, so they do not even need a
+//! write-intent record.
 //!
 //! ```text
 //! log the intent ──▶ wait until durable ──▶ split ──▶ admit ──▶ unmap, mark and write ──▶ reply
@@ -72,7 +73,8 @@ impl Plan {
     fn new(pool: &Pool, index: ReplicaIndex, bytes: Range<u64>, volume_size: u64) -> Self {
         let extent_size = pool.state().layout().extent_size;
         let Split { head, whole, tail } = split(bytes, extent_size, volume_size);
-        let can_mark = pool.journal().has_feature(PoolFeature::ZeroMarks);
+        let can_mark = pool.journal().has_feature(PoolFeature::ZeroMarks)
+            && pool.state().can_mark(2, pool.space().free_extents());
         let mut plan = Self { unmap: whole, mark: Vec::new(), overwrite: Vec::new() };
         for part in [head, tail] {
             // A block that is not stored already reads as zeros.

@@ -256,13 +256,20 @@ impl Runs {
         versions.filter(|version| self.status(*version) == Status::Live)
     }
 
-    /// How often a physical extent returns along `sequence`, after a version that does not map it.
+    /// How often a physical extent returns along `sequence`, after a version that does not map it, or that
+    /// has marked some of its blocks as zeros.
     pub(super) fn repeated(&self, logical: LogicalExtent, sequence: &[Version]) -> u64 {
-        let mut row: SmallVec<[_; 32]> =
-            sequence.iter().map(|version| self.get(*version, logical)).collect();
-        row.dedup();
+        let mut row: SmallVec<[_; 32]> = SmallVec::new();
+        let mut previous = MapEntry::default();
+        for version in sequence {
+            let entry = self.entry(*version, logical);
+            if entry.mapping != previous.mapping || !previous.zeros.is_subset_of(entry.zeros) {
+                row.extend(entry.mapping.get());
+            }
+            previous = entry;
+        }
         row.sort_unstable();
-        row.windows(2).filter(|pair| pair[0].is_some() && pair[0] == pair[1]).count() as u64
+        row.windows(2).filter(|pair| pair[0] == pair[1]).count() as u64
     }
 
     /// The logical extents in `range` that have more than one run, ascending.

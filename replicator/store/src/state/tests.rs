@@ -206,14 +206,20 @@ impl Model {
 
     /// How often an extent returns along the versions of a replica. Later snapshots have higher ids.
     fn repeated(&self, index: ReplicaIndex) -> u64 {
-        let snapshots = self.maps.iter().filter(|((of, id), _)| *of == index && id.is_some());
-        let mut sequence: Vec<&Map> = snapshots.map(|(_, map)| map).collect();
-        sequence.push(&self.maps[&(index, None)]);
+        let snapshots = self.maps.keys().filter(|(of, id)| *of == index && id.is_some());
+        let sequence = Vec::from_iter(snapshots.copied().chain([(index, None)]));
         let mut repeated = 0;
         for logical in LOGICAL.map(LogicalExtent) {
-            let mut row: Vec<_> = sequence.iter().map(|map| map.get(&logical)).collect();
-            row.dedup();
-            let stored: Vec<_> = row.into_iter().flatten().collect();
+            let mut stored = Vec::new();
+            let mut previous = (None, Bitmap::default());
+            for version in &sequence {
+                let physical = self.maps[version].get(&logical);
+                let zeros = self.marks[version].get(&logical).copied().unwrap_or_default();
+                if physical != previous.0 || !previous.1.is_subset_of(zeros) {
+                    stored.extend(physical);
+                }
+                previous = (physical, zeros);
+            }
             repeated += stored.len() - BTreeSet::from_iter(&stored).len();
         }
         repeated as u64

@@ -24,6 +24,11 @@ impl<'s> Versions<'s> {
         self.family
     }
 
+    /// Whether the head is the last of its family's versions. It then stays the last.
+    pub(super) fn is_head_last(self) -> bool {
+        self.family.runs().order().last() == Some(&self.head)
+    }
+
     fn or_head(self, version: Option<Version>) -> Version {
         version.unwrap_or(self.head)
     }

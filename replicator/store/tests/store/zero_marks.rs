@@ -3,7 +3,7 @@
 use kit::Rng;
 use store::{Admin, PoolFeature, SessionId};
 use types::{BLOCK, Buf, DIRTY_CHUNK, Era};
-use wire::{Block, Digest, Reply, Request, Role, WireError};
+use wire::{Block, Digest, Reply, Request, Role};
 
 use crate::clones::request;
 use crate::node::{MIB, Node, filled, replica, write};
@@ -201,19 +201,38 @@ fn a_lost_block_is_discarded_only_in_its_own_volume() {
 }
 
 #[test]
-fn marks_cannot_outgrow_the_checkpoint() {
+fn marks_leave_room_in_the_maps_for_other_volumes() {
     let (mut node, _) = image();
-    let mut refused = 0;
-    for n in 2..16 {
+    let mut n = 1;
+    // Each clone discards another block, so that no two share a mark.
+    while allocated(&node) == IMAGE {
+        n += 1;
         let session = clone(&mut node, n);
-        // Each clone discards another block, so that no two share a mark.
         for offset in (u64::from(n) * BLOCK..IMAGE).step_by(EXTENT as usize) {
-            let reply = node.ask(session, discard(offset, BLOCK));
-            refused += u32::from(reply == Reply::Failed(WireError::NoSpace));
+            assert_eq!(node.ask(session, discard(offset, BLOCK)), Reply::Done);
         }
     }
-    assert!(refused > 0);
-    assert_eq!(allocated(&node), IMAGE);
+    node.merge();
+    node.create(99, SIZE);
+    let (session, _) = node.attach(99, 1, Role::Engine);
+    for at in 0..node.store.stats().free / MIB / 2 {
+        assert_eq!(node.write(session, at * MIB, filled(MIB, 2), 1), Reply::Done);
+    }
     let before = node.store.replicas();
-    assert_eq!(node.restart(1).store.replicas(), before);
+    assert_eq!(node.restart(1).store.replicas().len(), before.len());
+}
+
+#[test]
+fn a_trimmed_volume_that_fills_most_of_its_pool_can_be_deleted() {
+    let (mut node, session) = image();
+    let size = node.store.stats().capacity / 4 * 3 / EXTENT * EXTENT;
+    for offset in (IMAGE..size).step_by(EXTENT as usize) {
+        assert_eq!(node.write(session, offset, filled(EXTENT, 1), 1), Reply::Done);
+    }
+    snapshot(&mut node, session, 2);
+    for offset in (0..size).step_by(EXTENT as usize) {
+        assert_eq!(node.ask(session, discard(offset, BLOCK)), Reply::Done);
+    }
+    assert_eq!(allocated(&node), size);
+    node.admin(Admin::KeepSnapshotsOnly { replica: replica(1) }).unwrap();
 }

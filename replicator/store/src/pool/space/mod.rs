@@ -304,6 +304,10 @@ impl Space {
         self.alloc.sync_ended();
     }
 
+    pub(crate) fn free_extents(&self) -> u32 {
+        self.alloc.free()
+    }
+
     /// Bytes that a replica can still allocate; see [`Reserve::available`].
     pub(crate) fn available(&self, state: &PoolState, index: ReplicaIndex) -> u64 {
         self.reserve.available(state, index, self.alloc.free()) * self.layout.extent_size

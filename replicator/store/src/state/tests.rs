@@ -210,7 +210,7 @@ impl Model {
         let sequence = Vec::from_iter(snapshots.copied().chain([(index, None)]));
         let mut repeated = 0;
         for logical in LOGICAL.map(LogicalExtent) {
-            let mut stored = Vec::new();
+            let mut stored: Vec<PhysicalExtent> = Vec::new();
             let mut previous = (None, Bitmap::default());
             for version in &sequence {
                 let physical = self.maps[version].get(&logical);

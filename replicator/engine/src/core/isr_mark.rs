@@ -4,8 +4,8 @@
 //! The mark lists the in-sync members and those that are ready to join. When that set changes, it
 //! gets a new number and is sent to the listed members. Four things wait until it is durable:
 //!
-//! - The acknowledgement of a flush. A replica that misses a flushed write is therefore missing
-//!   from the marks of all replicas that have it.
+//! - The acknowledgement of a flush, and that of a write if a member has left. A replica that misses
+//!   an acknowledged write is therefore missing from the marks of all replicas that have it.
 //! - The proposal of a `Grow`. A replica can therefore continue alone only if the marks that it
 //!   leaves behind list it.
 //! - The first write of a resync, whose target gets a mark that does not list it.
@@ -25,6 +25,11 @@ impl Core {
     pub fn unmarked(&mut self) -> Mask {
         let listed = self.which(Member::may_be_in_sync);
         self.marks.list(listed, self.may_members_lag())
+    }
+
+    /// Whether the stored mark of a member may still list one that has left.
+    pub fn is_departure_unmarked(&mut self) -> bool {
+        !self.unmarked().is_empty() && self.marks.drops_member()
     }
 
     /// The request that stores the current mark.

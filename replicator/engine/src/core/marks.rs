@@ -7,6 +7,8 @@ pub(super) struct Marks {
     number: u32,
     listed: Mask,
     write_back: bool,
+    /// Whether an earlier mark that is still stored may list a member that this one does not.
+    drops_member: bool,
     /// The members that have been sent the mark and have not answered.
     sending: Mask,
     /// The members on which it is durable.
@@ -22,10 +24,23 @@ impl Marks {
         self.listed
     }
 
+    pub fn drops_member(&self) -> bool {
+        self.drops_member
+    }
+
     /// Makes `listed` the members of the current mark, and returns those that have yet to store it.
     pub fn list(&mut self, listed: Mask, write_back: bool) -> Mask {
         if (listed, write_back) != (self.listed, self.write_back) {
-            *self = Self { number: self.number + 1, listed, write_back, ..Self::default() };
+            let is_first = self.listed.is_empty();
+            let was_pending = self.drops_member && !self.listed.without(self.stored).is_empty();
+            let drops_member = is_first || was_pending || !self.listed.without(listed).is_empty();
+            *self = Self {
+                number: self.number + 1,
+                listed,
+                write_back,
+                drops_member,
+                ..Self::default()
+            };
         }
         listed.without(self.stored)
     }

@@ -121,6 +121,10 @@ pub(super) fn acknowledge(cx: &mut impl Context<Foreground>, io: Io, arrived: In
             if fua {
                 return flush::begin(cx, io.requester, arrived);
             }
+            // A flush waits for the ISR mark (R30).
+            if cx.is_departure_unmarked() {
+                return flush::launch(cx, io.requester, arrived);
+            }
             cx.own().writes.done += 1;
         }
         Kind::Flush { covers } => {

@@ -19,6 +19,11 @@ pub(super) fn submit(cx: &mut impl Context<Foreground>, requester: Requester) {
 /// Starts a flush that covers the writes completed so far, for a request that `arrived` at that time.
 pub(super) fn begin(cx: &mut impl Context<Foreground>, requester: Requester, arrived: Instant) {
     cx.count_flush();
+    launch(cx, requester, arrived);
+}
+
+/// Like [`begin`], for a flush that the user has not asked for.
+pub(super) fn launch(cx: &mut impl Context<Foreground>, requester: Requester, arrived: Instant) {
     let io = Io { requester, kind: Kind::Flush { covers: cx.completed_writes() } };
     let plan = cx.plan_flush();
     if plan.is_empty() {

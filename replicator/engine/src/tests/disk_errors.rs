@@ -103,6 +103,22 @@ fn the_only_member_may_reboot_while_a_target_waits_to_join() {
     assert_eq!((world.result(write), world.isr()), (Some(Ok(())), vec![0, 1]));
 }
 
+/// After a crash, the old mark would say that the other replica has this write (R37).
+#[test]
+fn a_write_that_one_replica_misses_waits_for_the_new_mark() {
+    let (mut world, slot) = World::active(2);
+    world.run(ms(100));
+    world.replicas[0].link.slow_disk =
+        |request| ms(if matches!(request, Request::MarkIsr(_)) { 500 } else { 0 });
+    world.kill(1, false);
+    let write = world.write(slot, 5, 1, false);
+    world.run_until(|world| world.isr() == [0]);
+    world.run(ms(200));
+    assert_eq!(world.result(write), None);
+    world.run(ms(1000));
+    assert_eq!(world.result(write), Some(Ok(())));
+}
+
 #[test]
 fn raft_learns_each_boot_id_of_the_member_that_stays() {
     let mut world = World::new(1, 1, &[0]);

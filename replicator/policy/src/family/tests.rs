@@ -260,7 +260,7 @@ fn clone_that_is_created_during_a_rebuild_shares_like_the_others() {
     let request = Request { size: 2 << 30, repl: 2, ..Request::default() };
     let targets = Targets::new(&state, &pools, &broken);
     let chosen = targets.place_clone(request.clone(), &state.snapshots[&snapshot], None).unwrap();
-    let pinned = Request { pinned: true, ..request.clone() };
+    let pinned = Request { pinned: true, preferred: vec![NodeId(1)], ..request.clone() };
     assert_eq!(targets.place_clone(pinned, &state.snapshots[&snapshot], None).unwrap().len(), 2);
     let replicas = Vec::from_iter(chosen.iter().map(|at| world.new_replica(at.node.0)));
     let volume = VolumeId(Uuid::from_u128(VOLUMES + 1));

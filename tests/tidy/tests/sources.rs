@@ -138,6 +138,10 @@ fn state_machines_are_deterministic() {
         }
         for (index, line) in text.lines().enumerate() {
             let code = line.split("//").next().unwrap_or("");
+            // Its hasher has a fixed seed.
+            if code.starts_with("pub type FixedMap<") {
+                continue;
+            }
             for word in NOT_IN_PURE.iter().filter(|word| code.contains(**word)) {
                 violations.push(format!("{}:{}: {word}", path.display(), index + 1));
             }

@@ -341,13 +341,13 @@ impl PoolState {
     /// Like [`Self::can_remap`], if the head also gets or changes a zero mark in `marked` other extents.
     pub(crate) fn can_remap_and_mark(&self, remapped: usize, marked: usize) -> bool {
         // A change divides a run into three at worst, each with a mark if the run had one.
-        self.has_room_for(2 * (remapped + marked), 2 * (remapped.min(self.marks) + marked))
+        self.can_add(2 * (remapped + marked), 2 * (remapped.min(self.marks) + marked))
     }
 
     /// Whether a head may get or change this many zero marks. They take no space, so one volume could otherwise
     /// fill the maps, and keep all others from allocating the pool's `free` extents.
     pub(crate) fn can_mark(&self, marked: usize, free: u32) -> bool {
-        self.has_room_for(2 * (marked + free as usize), 2 * marked)
+        self.can_add(2 * (marked + free as usize), 2 * marked)
     }
 
     /// Whether the metadata can describe the result of unmapping all extents of a head.
@@ -356,12 +356,12 @@ impl PoolState {
         let shared = versions.counts(None).shared();
         if versions.is_head_last() {
             // No run continues after it, so none is divided in the middle.
-            return self.has_room_for(shared, 0);
+            return self.can_add(shared, 0);
         }
-        self.has_room_for(2 * shared, shared.min(self.marks))
+        self.can_add(2 * shared, shared.min(self.marks))
     }
 
-    fn has_room_for(&self, splits: usize, marks: usize) -> bool {
+    fn can_add(&self, splits: usize, marks: usize) -> bool {
         let for_marks = (self.marks + marks) * self.layout.splits_per_mark();
         self.splits + splits + for_marks <= self.layout.max_splits()
     }

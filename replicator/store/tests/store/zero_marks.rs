@@ -201,7 +201,7 @@ fn a_lost_block_is_discarded_only_in_its_own_volume() {
 }
 
 #[test]
-fn marks_leave_room_in_the_maps_for_other_volumes() {
+fn marks_leave_capacity_in_the_maps_for_other_volumes() {
     let (mut node, _) = image();
     let mut n = 1;
     // Each clone discards another block, so that no two share a mark.

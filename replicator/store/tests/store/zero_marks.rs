@@ -74,7 +74,7 @@ fn first_blocks(node: &mut Node, session: SessionId) -> Vec<u8> {
 
 #[test]
 fn trimmed_clones_stay_shared() {
-    // A pool that 0.4.0 must still be able to open reads the same, but makes three copies.
+    // A pool that 0.4.0 must still be able to open reads the same, but copies the image for each clone.
     for ((mut node, source), expected) in [(image(), IMAGE), (image_without_marks(), 4 * IMAGE)] {
         let clones = [2, 3, 4].map(|n| clone(&mut node, n));
         assert_eq!(allocated(&node), IMAGE);

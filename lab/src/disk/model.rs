@@ -20,6 +20,7 @@ pub struct Counters {
     pub reads: u64,
     pub bytes_read: u64,
     /// Reads that have met a bad sector.
+    #[serde(default)]
     pub failed_reads: u64,
     pub writes: u64,
     pub bytes_written: u64,
@@ -29,7 +30,8 @@ pub struct Counters {
     pub bytes_zeroed: u64,
 }
 
-/// The disk's reply to every control request.
+/// The disk's reply to every control request. The benchmarks also read that of the last release, which lacks
+/// the fields that have a default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
     pub mode: Mode,
@@ -38,8 +40,10 @@ pub struct Status {
     /// What the last power cut did.
     pub loss: Loss,
     /// The byte offsets of the pool's unreadable blocks.
+    #[serde(default)]
     pub bad_sectors: Vec<u64>,
     /// The byte offset of the latest write to the pool.
+    #[serde(default)]
     pub last_written: u64,
     /// What a power cut makes of one of the blocks that it tears, unless all stay readable.
     pub torn_sector: Option<BadSector>,

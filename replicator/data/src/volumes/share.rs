@@ -3,8 +3,7 @@
 use crate::context::{Context, Work};
 use engine::{Input, Output, ResyncWindow};
 use flow::{Budgets, FrontendBudget, RebuildBudget};
-use std::collections::HashMap;
-use types::{BlockOp, IoId, VolumeId};
+use types::{BlockOp, FixedMap, IoId, VolumeId};
 use wire::Request;
 
 /// The budgets that all attached volumes share.
@@ -25,7 +24,7 @@ impl Shared {
 #[derive(Default)]
 pub(super) struct Share {
     /// The bytes of buffers that each request of a front-end holds or will need.
-    requests: HashMap<IoId, u64, foldhash::fast::FixedState>,
+    requests: FixedMap<IoId, u64>,
     /// Their sum.
     held: u64,
     /// What the engine was last told.

@@ -57,7 +57,7 @@ use self::suspects::Suspects;
 use self::sync::{SyncWake, Syncs};
 pub(crate) use self::unverified::Unverified;
 use self::write_out::{Reason, WriteOut};
-pub(crate) use self::writes::DataWrite;
+pub(crate) use self::writes::{DataWrite, Submitted};
 use crate::api::{IoId, IoResult, Output, PoolFeature, PoolStats};
 use crate::format::checksum_page::known;
 use crate::format::crcs::ZEROS_CRC;

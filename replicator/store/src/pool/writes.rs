@@ -28,11 +28,18 @@ pub(crate) struct DataWrite<'a> {
     pub(crate) crcs: &'a BlockCrcs,
 }
 
-/// The disk writes that [`Pool::write_durably`] has started.
-pub(crate) struct DurableWrite {
+/// The disk writes that a request has started.
+pub(crate) struct Submitted {
     pub(crate) writes: u32,
     /// Once they have completed, a power cut cannot lose the data. Otherwise that takes a sync.
-    pub(crate) is_sufficient: bool,
+    pub(crate) is_durable: bool,
+}
+
+impl Submitted {
+    /// Disk writes whose data may stay in the disk's cache.
+    pub(crate) fn cached(writes: u32) -> Self {
+        Self { writes, is_durable: false }
+    }
 }
 
 impl Pool {
@@ -55,7 +62,7 @@ impl Pool {
         &mut self,
         write: DataWrite<'_>,
         out: &mut Vec<Output>,
-    ) -> DurableWrite {
+    ) -> Submitted {
         self.log_redirected(write.index, write.offset, write.data, write.crcs);
         // The data are found only through the extent map, and any record may have changed that.
         let is_map_durable =
@@ -65,7 +72,7 @@ impl Pool {
         let is_forced = self.is_write_through || is_map_durable && self.is_synced(write.index);
         let submit = if is_forced { InFlight::write_durably } else { InFlight::write };
         let writes = self.write_in_place(write, submit, out);
-        DurableWrite { writes, is_sufficient: is_forced && is_map_durable }
+        Submitted { writes, is_durable: is_forced && is_map_durable }
     }
 
     /// The part of a write that follows the records of redirected blocks. Physically adjacent extents share

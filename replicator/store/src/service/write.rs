@@ -20,7 +20,7 @@ use super::streams::Streams;
 use crate::api::Output;
 use crate::format::crcs::BlockCrcs;
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
-use crate::pool::{DataWrite, Demand, Grant, Pool, RecordSeq, Waiter};
+use crate::pool::{DataWrite, Demand, Grant, Pool, RecordSeq, Submitted, Waiter};
 use crate::slab::Key;
 use crate::state::ReplicaState;
 
@@ -136,17 +136,14 @@ pub(super) fn start(
         Readiness::Ready => {}
         Readiness::Waiting | Readiness::Refused => return,
     }
-    let mut is_forced = false;
     let writes = match &content {
         Content::Data(data, crcs) if is_durable => {
-            let started = pool.write_durably(DataWrite { op: key, index, offset, data, crcs }, out);
-            is_forced = started.is_sufficient;
-            started.writes
+            pool.write_durably(DataWrite { op: key, index, offset, data, crcs }, out)
         }
         Content::Data(data, crcs) => {
-            pool.write(DataWrite { op: key, index, offset, data, crcs }, out)
+            Submitted::cached(pool.write(DataWrite { op: key, index, offset, data, crcs }, out))
         }
-        Content::Lost => pool.write_lost(key, index, offset, out),
+        Content::Lost => Submitted::cached(pool.write_lost(key, index, offset, out)),
     };
     let logical_range = pool.state().layout().logical_range(offset, end);
     let record = if planted(Bug::AckBeforeMap) {
@@ -155,9 +152,6 @@ pub(super) fn start(
         pool.last_map(index, logical_range)
     };
     submitted(pool, sessions, key, writes, record);
-    if is_forced && let Some(op) = sessions.op_mut(key) {
-        op.set_needs_sync(false);
-    }
 }
 
 /// Prepares the byte ranges `parts` for writing. No two of them may share a logical extent.
@@ -266,14 +260,14 @@ pub(super) fn submitted(
     pool: &mut Pool,
     sessions: &mut Sessions,
     key: Key,
-    writes: u32,
+    Submitted { writes, is_durable }: Submitted,
     record: RecordSeq,
 ) {
     sessions.submitted(key, writes);
     pool.when_written(record, key);
     if let Some(op) = sessions.op_mut(key) {
         op.answer_after(record);
-        op.set_needs_sync(true);
+        op.set_needs_sync(!is_durable);
     }
 }
 

@@ -28,7 +28,7 @@ use crate::api::{Output, PoolFeature};
 use crate::format::crcs::{BlockCrcs, ZEROS_CRC};
 use crate::format::layout::{LogicalExtent, Region, ReplicaIndex};
 use crate::format::record::Change;
-use crate::pool::{DataWrite, Pool, RecordSeq, Waiter};
+use crate::pool::{DataWrite, Pool, RecordSeq, Submitted, Waiter};
 use crate::slab::Key;
 
 /// A byte range, divided at the boundaries of logical extents. Each range may be empty, but none is
@@ -94,6 +94,9 @@ impl Plan {
 
 /// Whether a write of `data` is carried out as a write-zeroes request, because it would take an extent only
 /// to store zeros. Other writes of zeros stay in place, since their owner is about to use those blocks.
+///
+/// A disk that cannot zero also stores them in an unallocated range. PostgreSQL fills its log with zeros in
+/// advance, and in sparse extents its commits would wait for additional syncs.
 #[inline]
 pub(super) fn replaces_write(
     pool: &Pool,
@@ -109,9 +112,11 @@ pub(super) fn replaces_write(
         return false;
     }
     let versions = pool.state().versions(index);
-    let mut extents = pool.state().layout().logical_range(offset, offset + crcs.bytes());
-    extents.any(|logical| versions.needs_allocation(LogicalExtent(logical)))
-        && is_zeros(data.as_slice())
+    let extents = pool.state().layout().logical_range(offset, offset + crcs.bytes());
+    let saves_extent = extents.map(LogicalExtent).any(|logical| {
+        versions.is_shared(logical) || pool.space().can_zero() && versions.needs_allocation(logical)
+    });
+    saves_extent && is_zeros(data.as_slice())
 }
 
 /// Starts the request, or runs it again after a wait. It completes like a write.
@@ -155,7 +160,7 @@ pub(super) fn start(
     }
     let writes = write_zeros(pool, key, index, &plan.overwrite, out);
     let record = unmap_record.max(pool.last_map(index, logical_range));
-    write::submitted(pool, sessions, key, writes, record);
+    write::submitted(pool, sessions, key, Submitted::cached(writes), record);
     // Without a disk write and without an unwritten record, nothing would wake the request.
     if write::has_ended(pool, sessions, key) {
         flushes.write_ended(pool, sessions, key, out);
@@ -202,7 +207,8 @@ fn admit(
     plan: &Plan,
     out: &mut Vec<Output>,
 ) -> Readiness {
-    // Only a change of a shared extent makes the head differ from another version in more places.
+    // Only a change of a shared extent makes the head differ from another version in more places. The plan
+    // has chosen its marks without regard to the extents that it unmaps, so their sum may still be too much.
     let state = pool.state();
     let versions = state.versions(index);
     let mut remapped = versions.shared(plan.unmap.clone());

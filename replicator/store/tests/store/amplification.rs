@@ -164,6 +164,29 @@ fn new_data_is_written_once_without_write_zeroes() {
     }
 }
 
+/// PostgreSQL fills a segment of its log with zeros. Each commit then writes the last page again.
+#[test]
+fn a_commit_to_a_prefilled_log_is_one_flush() {
+    const SEGMENT: u64 = 16 * MIB;
+    for can_zero in [true, false] {
+        let mut volume = Counted::new(GIB, EXTENT, can_zero);
+        volume.run(Input::Admin { op: 4, admin: Admin::EnableFeature(PoolFeature::ZeroMarks) });
+        for offset in (0..SEGMENT).step_by(MIB as usize) {
+            assert_eq!(volume.ask(write(offset, filled(MIB, 0), 1)), Reply::Done);
+        }
+        assert_eq!(volume.ask(Request::Flush), Reply::Done);
+        volume.flushes = 0;
+        let mut commits = 0;
+        for offset in (0..SEGMENT - BLOCK).step_by(BLOCK as usize) {
+            volume.write([offset].into_iter(), 2 * BLOCK);
+            assert_eq!(volume.ask(Request::Flush), Reply::Done);
+            commits += 1;
+        }
+        let flushes = volume.flushes as f64 / f64::from(commits);
+        assert!(flushes < 1.01, "{flushes:.3} flushes per commit, can_zero: {can_zero}");
+    }
+}
+
 #[test]
 fn random_first_writes_rarely_flush() {
     let mut volume = Counted::new(16 * GIB, EXTENT, false);

@@ -219,7 +219,7 @@ fn marks_leave_capacity_in_the_maps_for_other_volumes() {
         assert_eq!(node.write(session, at * MIB, filled(MIB, 2), 1), Reply::Done);
     }
     let before = node.store.replicas();
-    assert_eq!(node.restart(1).store.replicas().len(), before.len());
+    assert_eq!(node.restart(1).store.replicas(), before);
 }
 
 #[test]

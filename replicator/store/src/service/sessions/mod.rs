@@ -113,6 +113,18 @@ struct Activity {
     seal: Option<SealWait>,
 }
 
+impl Activity {
+    /// Notes that the disk I/O of a request, if it had any, has ended.
+    fn end_io(&mut self, pool: &mut Pool, pending: &mut Pending) {
+        if std::mem::take(&mut pending.submitted) {
+            self.submitted -= 1;
+            if pending.op.needs_sync() {
+                pool.write_finished(pending.op.replica());
+            }
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Sessions {
     open: BTreeMap<SessionId, Session>,
@@ -444,16 +456,11 @@ impl Sessions {
     pub(super) fn continue_as_flush(&mut self, pool: &mut Pool, key: Key, out: &mut Vec<Output>) {
         let Some(pending) = self.pending.get_mut(key) else { return };
         let index = pending.op.replica();
-        if pending.op.needs_sync() {
-            pool.write_finished(index);
+        if let Some(replica) = self.replicas.get_mut(&index) {
+            replica.end_io(pool, pending);
         }
         pending.op.become_flush();
-        if std::mem::take(&mut pending.submitted)
-            && let Some(replica) = self.replicas.get_mut(&index)
-        {
-            replica.submitted -= 1;
-            self.try_seal(pool, index, out);
-        }
+        self.try_seal(pool, index, out);
     }
 
     /// Completes a request with `reply`, or with the error that it encountered.
@@ -464,17 +471,12 @@ impl Sessions {
         reply: Reply,
         out: &mut Vec<Output>,
     ) {
-        let Some(pending) = self.pending.remove(key) else { return };
+        let Some(mut pending) = self.pending.remove(key) else { return };
         let reply = pending.op.error().cloned().map_or(reply, Reply::Failed);
         let index = pending.op.replica();
         // A deleted replica has no sessions.
         let Some(replica) = self.replicas.get_mut(&index) else { return };
-        if pending.submitted {
-            replica.submitted -= 1;
-            if pending.op.needs_sync() {
-                pool.write_finished(index);
-            }
-        }
+        replica.end_io(pool, &mut pending);
         if let Some(session) = self.open.get_mut(&pending.session) {
             session.ops -= 1;
             out.push(session.reply(&mut replica.lease, pool.now(), pending.seq, reply));

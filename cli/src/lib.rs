@@ -24,6 +24,7 @@ mod installation;
 pub mod terminal;
 #[cfg(test)]
 mod testing;
+mod toolbox;
 mod volume;
 
 use std::io;

@@ -10,7 +10,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 /// Embedded in the program, so that it runs without a source tree.
-const SCRIPTS: [(&str, &str); 17] = [
+const SCRIPTS: [(&str, &str); 18] = [
     ("tools", include_str!("../../../scripts/tools")),
     ("tools.lock", include_str!("../../../scripts/tools.lock")),
     ("go", include_str!("../../../scripts/go")),
@@ -30,6 +30,7 @@ const SCRIPTS: [(&str, &str); 17] = [
     ("functions", include_str!("../../../deploy/images/functions")),
     ("build", include_str!("../../../deploy/images/build")),
     ("cluster", include_str!("../../../deploy/images/cluster")),
+    ("toolbox", include_str!("../../../deploy/images/toolbox")),
     ("store", include_str!("../../../deploy/images/store")),
 ];
 

@@ -2,6 +2,7 @@
 
 use crate::adopt;
 use crate::bench;
+use crate::claim;
 use crate::cluster::{self, failovers, pool};
 use crate::connection::ca;
 use crate::connection::relay;
@@ -72,6 +73,9 @@ enum Command {
     /// Create, list, attach, expand, export, import, scrub and delete volumes.
     #[command(subcommand)]
     Volume(VolumeCommands),
+    /// Move claims between StorageClasses, into Holdfast or out of it.
+    #[command(subcommand)]
+    Claim(claim::ClaimCommand),
     /// Create, list and delete snapshots.
     ///
     /// To restore a snapshot, use `holdfast volume create --from-snapshot`.
@@ -194,6 +198,7 @@ pub async fn run() -> Result<ExitCode> {
         Command::Completion { shell } => manual::completion(Arguments::command(), shell, output),
         Command::Man { directory } => manual::pages(Arguments::command(), &directory),
         Command::Preflight(arguments) => preflight::preflight(&options, &arguments, output).await,
+        Command::Claim(command) => claim::claim(&options, command, output).await,
         Command::Uninstall(arguments) => {
             options.reject_endpoints("uninstall")?;
             uninstall::uninstall(&options, &arguments, output)

@@ -15,6 +15,7 @@ mod backups;
 #[path = "backups/left_out.rs"]
 mod backups;
 pub mod bench;
+mod claim;
 mod cluster;
 pub mod command;
 pub mod connection;

@@ -387,6 +387,10 @@ conditions! {
     TwoVoters, Degraded, "the cluster has exactly two voters",
         "A quorum of two needs both. The leader demotes one within seconds, which may then fail.",
         "Wait, or add a third node so that any one may fail.";
+    MoveIncomplete, Degraded, "the move of a claim is not complete",
+        "`holdfast claim move` is running, or was interrupted. Nothing else continues a move.",
+        "If the command is no longer running, continue with `holdfast claim move CLAIM`, on any \
+         machine, or add `--undo`.";
     ClaimStuck, Degraded, "a claim is not provisioned, expanded or modified",
         "One of the causes under \"Claims\" in docs/troubleshooting.md.",
         "Run `holdfast why` with the claim. Its owner can write the Events that are quoted, so check \

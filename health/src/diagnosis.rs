@@ -5,7 +5,7 @@ use crate::condition::Health;
 use crate::finding::Finding;
 use crate::kubernetes::{Kubernetes, bound_claim, claims, has_terminated};
 use crate::observation::Observation;
-use crate::{cluster, why};
+use crate::{cluster, moves, why};
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use resources::meta::full_name;
 use serde::Serialize;
@@ -60,6 +60,7 @@ impl Diagnosis {
 pub fn diagnose(seen: &Observation, kubernetes: &Kubernetes) -> Diagnosis {
     let mut findings = cluster::findings(seen, kubernetes);
     findings.extend(why::stuck_objects(seen, kubernetes, &findings));
+    findings.extend(moves::findings(kubernetes));
     add_claims(&mut findings, seen, kubernetes);
     add_pods(&mut findings, kubernetes);
     let health = findings.iter().map(|finding| finding.health).max().unwrap_or(Health::Healthy);

@@ -23,6 +23,7 @@ mod installation;
 pub mod kubernetes;
 pub mod maintenance;
 pub mod migration;
+pub mod moves;
 mod observation;
 mod observer;
 mod paths;

@@ -6,6 +6,7 @@
 use super::kubectl::Kubectl;
 use anyhow::{Context as _, Result};
 use k8s_openapi::api::authentication::v1::SelfSubjectReview;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{DeleteOptions, ObjectMeta, Preconditions};
 use resources::Resource;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -78,6 +79,22 @@ impl Kubectl {
     pub async fn query_create<K: Serialize + DeserializeOwned>(&self, object: &K) -> Result<K> {
         let create = ["create", "--validate=false", "-o", "json", "-f", "-"];
         decode(&self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await?)
+    }
+
+    /// Fails if the API server would not create `object`. Nothing is stored.
+    pub async fn query_dry_run(&self, object: &impl Serialize) -> Result<()> {
+        let create = ["create", "--validate=false", "--dry-run=server", "-f", "-"];
+        self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await.map(drop)
+    }
+
+    /// Starts the deletion of `object`, and fails if that has changed since it was read.
+    pub fn delete_unchanged<K: ApiType>(&self, object: &K) -> Result<()> {
+        let ObjectMeta { namespace, name, uid, resource_version, .. } = object.meta().clone();
+        let path =
+            format!("{}/{}", K::url_path(&(), namespace.as_deref()), name.unwrap_or_default());
+        let preconditions = Some(Preconditions { uid, resource_version });
+        let options = DeleteOptions { preconditions, ..Default::default() };
+        self.run_with(&["delete", "--raw", &path, "-f", "-"], &encode(&options)?).map(drop)
     }
 
     /// Creates `object`, or updates the one of its name.

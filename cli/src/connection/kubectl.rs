@@ -41,6 +41,12 @@ impl Kubectl {
         Self { program: program.to_owned(), options, own_namespace: OnceLock::new() }
     }
 
+    /// Makes every request to the API server fail after `timeout`, also those of the blocking methods.
+    pub fn with_request_timeout(mut self, timeout: Duration) -> Self {
+        self.options.push(format!("--request-timeout={}s", timeout.as_secs()));
+        self
+    }
+
     /// A command that has not been started, for callers that need to control its streams.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.program);

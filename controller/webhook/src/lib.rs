@@ -10,7 +10,8 @@
 //! No pod depends on the webhook: without a response within one second, Kubernetes schedules the
 //! pod as usual.
 //!
-//! The same server makes the drain of a node wait while the cluster needs it (`drain`, `guard`).
+//! The same server makes the drain of a node wait while the cluster needs it (`drain`, `guard`), and
+//! holds the pods of a claim that is being moved (`hold`).
 //!
 //! The server runs in `holdfast-web`, which may delete no pod but a guard. The loops that delete stuck
 //! pods and create guards therefore run beside the failover controller.
@@ -23,6 +24,7 @@ mod certificate;
 mod drain;
 mod fit;
 mod guard;
+mod hold;
 mod reschedule;
 mod review;
 mod scheduler;

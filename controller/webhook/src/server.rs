@@ -131,6 +131,8 @@ impl Placement {
         Router::new()
             .route("/", post(admit))
             .route("/default-scheduler", post(crate::scheduler::use_default))
+            .route("/gate-pod/{name}", post(crate::hold::gate_pod))
+            .route("/refuse-claim", post(crate::hold::refuse_claim))
             .with_state(self)
     }
 

@@ -5,6 +5,7 @@ mod backups;
 mod bad_input;
 mod bad_sectors;
 mod catalogue;
+mod claim_copy;
 mod csi_node;
 mod csi_sanity;
 mod demo;

@@ -1,8 +1,7 @@
-//! What docs/from-portworx.md says about Portworx's manifests, and about moving data.
+//! What docs/from-portworx.md says about Portworx's manifests.
 
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};
-use std::process::Command;
 
 /// A class and a claim as in Portworx's tutorials, which name the class in an annotation.
 fn class_and_claim(name: &str, parameters: &str, annotations: &str) -> String {
@@ -76,67 +75,4 @@ fn portworx_tutorial_runs_or_is_refused_with_an_alternative() {
         poll(TIMEOUT, || events().filter(|all| all.contains(text))).expect(text);
     }
     cluster.kubectl(&["delete", "storageclass", "-l", "holdfast-e2e=tutorial"]).unwrap();
-}
-
-#[test]
-#[ignore = "only in `make prove`"]
-fn data_of_another_driver_is_moved_as_documented() {
-    const NAME: &str = "holdfast-e2e-move";
-    const LIST: &str = "stat -c '%N %u:%g %a %h %Y' db db/* && cat db/rows .hidden";
-    let Some(cluster) = Fixture::find("data_of_another_driver_is_moved_as_documented") else {
-        return;
-    };
-    let namespace = Namespace::new(&cluster, NAME).unwrap();
-    let node = cluster.nodes().unwrap().remove(0);
-    let old = format!(
-        "apiVersion: v1
-kind: PersistentVolume
-metadata: {{name: {NAME}}}
-spec:
-  storageClassName: {NAME}
-  accessModes: [ReadWriteOnce]
-  capacity: {{storage: 64Mi}}
-  hostPath: {{path: /var/tmp/{NAME}, type: DirectoryOrCreate}}
-  nodeAffinity: {{required: {{nodeSelectorTerms: [matchExpressions: [{{key: holdfast.dev/node, operator: In, values: [{node}]}}]]}}}}
----
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {{name: data}}
-spec: {{storageClassName: {NAME}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 64Mi}}}}}}"
-    );
-    namespace.apply(&old).unwrap();
-    let write = "rm -rf db; mkdir -m 700 db; seq 9 | tee .hidden >db/rows; ln db/rows db/hard; \
-                 ln -s rows db/soft; chown -R 999:998 db";
-    let before = run(&cluster, &namespace, "default-scheduler", &format!("{write}; {LIST}"));
-
-    let example = include_str!("../../../../examples/move-data.yaml")
-        .replace("debian:stable-slim", &cluster.postgres)
-        .replace("10Gi", "64Mi");
-    let blocks = include_str!("../../../../docs/from-portworx.md").split("```sh\n").skip(1);
-    let steps: String = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
-    let steps = steps
-        .replace("kubectl holdfast", "\"$0\" holdfast")
-        .replace("kubectl", &format!("\"$0\" -n {NAME}"))
-        .replace("move-data.yaml", "- <<<\"$1\"")
-        .replace("--apply", "--apply --yes")
-        .replace("--timeout=24h", KUBECTL_TIMEOUT)
-        .replace("default/", &format!("{NAME}/"));
-    // The lab keeps the plugin next to its kubectl.
-    let script = format!("PATH=$(dirname \"$0\"):$PATH\n{steps}");
-    let output = Command::new("bash")
-        .args(["-ec", &script])
-        .arg(cluster.program())
-        .arg(example)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-
-    assert_eq!(run(&cluster, &namespace, "default-scheduler", LIST), before);
-    let claim = cluster.get(&["pvc", "data", "-n", NAME]).unwrap();
-    assert_eq!(claim["spec"]["storageClassName"], "holdfast-replicated");
-    let delete = r#"{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}"#;
-    cluster
-        .kubectl(&["patch", "pv", claim["spec"]["volumeName"].as_str().unwrap(), "-p", delete])
-        .unwrap();
-    cluster.kubectl(&["delete", "pv", NAME]).unwrap();
 }

@@ -2,6 +2,7 @@
 //! time.
 
 mod certificates;
+mod claim_move;
 mod cloudnative_pg;
 mod devices;
 mod diagnosis;

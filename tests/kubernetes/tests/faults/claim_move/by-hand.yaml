@@ -1,12 +1,11 @@
-# Copies the files of the claim `data`, which may belong to any driver, to a new Holdfast volume.
-# Stop the application first. docs/from-portworx.md has all the steps.
+# The Job with which the guide of release 0.4.0 copied a claim whose application was stopped.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata: {name: moved}
 spec:
   storageClassName: holdfast-replicated
   accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: 10Gi}}
+  resources: {requests: {storage: 6Gi}}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -29,5 +28,5 @@ spec:
         - {name: old, mountPath: /old, readOnly: true}
         - {name: new, mountPath: /new}
       volumes:
-      - {name: old, persistentVolumeClaim: {claimName: data}}
+      - {name: old, persistentVolumeClaim: {claimName: data-files-0}}
       - {name: new, persistentVolumeClaim: {claimName: moved}}

@@ -1,0 +1,289 @@
+//! `holdfast claim move`: moves claims to another StorageClass, of any driver, under their names
+//! (decision 136).
+//!
+//! Reading order: `health::moves` for the phases, then `record`, `steps` and `copy.sh`. `plan` comes before
+//! a move, and `ending` after it.
+
+mod claims;
+mod copier;
+mod ending;
+mod exchange;
+mod hold;
+mod manifests;
+mod plan;
+mod pods;
+mod record;
+mod refusals;
+mod run;
+mod seen;
+mod selection;
+mod steps;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use crate::connection::kubectl::Kubectl;
+use crate::connection::target::TargetOptions;
+use crate::terminal::confirm::Confirmation;
+use crate::terminal::output::{Output, Table, parse_nonzero_size};
+use crate::terminal::progress::INTERRUPTED;
+use crate::toolbox::ToolboxOptions;
+use anyhow::{Context as _, Result, bail, ensure};
+use ending::Ending;
+use health::kubernetes::class_name;
+use health::moves::Phase;
+use k8s_openapi::api::apps::v1::StatefulSet;
+use k8s_openapi::api::core::v1::PersistentVolume;
+use plan::{Plan, Planner};
+use record::Record;
+use run::Run;
+use selection::Selection;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// An API server that hangs must not keep a step from being repeated.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+#[derive(clap::Subcommand)]
+pub enum ClaimCommand {
+    /// Move claims to another StorageClass, of any driver, under the same names.
+    ///
+    /// The data are copied while the application runs. Its pods are then stopped for the rest, and start
+    /// on the new volume. The old volume is kept until --finish. If the command is interrupted, run it
+    /// again, on any machine.
+    Move(Box<MoveArguments>),
+    /// List the moves that have been neither finished nor undone.
+    Status,
+}
+
+#[derive(clap::Args)]
+pub struct MoveArguments {
+    #[command(flatten)]
+    selection: Selection,
+    /// The new StorageClass. Without it, only interrupted moves are continued.
+    #[arg(long, value_name = "CLASS", conflicts_with_all = ["undo", "finish"])]
+    to: Option<String>,
+    /// Size of the new volume of a single claim [default: what the claim requests].
+    #[arg(long, requires = "to", value_parser = parse_nonzero_size)]
+    size: Option<u64>,
+    /// Go back to the old volume. This drops everything that was written since the move.
+    #[arg(long, conflicts_with = "finish")]
+    undo: bool,
+    /// Give up the old volume, which is deleted unless its reclaim policy is Retain.
+    #[arg(long)]
+    finish: bool,
+    #[command(flatten)]
+    toolbox: ToolboxOptions,
+    #[command(flatten)]
+    confirmation: Confirmation,
+}
+
+pub async fn claim(options: &TargetOptions, command: ClaimCommand, output: Output) -> Result<()> {
+    options.reject_endpoints("claim")?;
+    let kubectl = options.kubernetes()?.context("`holdfast claim` needs a kubeconfig")?;
+    let kubectl = kubectl.with_request_timeout(REQUEST_TIMEOUT);
+    let moves = Record::all(&kubectl).await?;
+    let ClaimCommand::Move(mut arguments) = command else { return status(&moves, output) };
+    arguments.selection = arguments.selection.qualified(&kubectl)?;
+    if !arguments.undo && !arguments.finish {
+        return move_claims(&kubectl, &arguments, &moves, output).await;
+    }
+    let ending = if arguments.undo { Ending::Undo } else { Ending::Finish };
+    ending.apply(&kubectl, arguments.selection.moves(&moves), arguments.confirmation, output).await
+}
+
+fn status(moves: &[Record], output: Output) -> Result<()> {
+    let mut table = Table::new(&["CLAIM", "FROM", "TO", "STEP", "OLD VOLUME", "NEXT"]);
+    let mut list = Vec::new();
+    for record in moves {
+        let status = &record.status;
+        let claim = status.full_name();
+        let option = if status.phase == Phase::Moved { " --finish" } else { "" };
+        let next = format!("holdfast claim move {claim}{option}");
+        let step = format!("{:?}", status.phase);
+        let old = record.old_volume().to_owned();
+        table.row([claim, status.from.clone(), status.to.clone(), step, old, next]);
+        list.push(json!(status));
+    }
+    output.show(&Value::Array(list), || table)
+}
+
+/// Continues the selected moves that were interrupted, and then begins the others, one claim at a time.
+async fn move_claims(
+    kubectl: &Kubectl,
+    arguments: &MoveArguments,
+    moves: &[Record],
+    output: Output,
+) -> Result<()> {
+    let mut interrupted = arguments.selection.moves(moves);
+    interrupted.retain(|record| record.status.phase != Phase::Moved);
+    for record in &interrupted {
+        let claim = record.status.full_name();
+        let class = &record.status.to;
+        ensure!(
+            arguments.to.as_ref().is_none_or(|to| to == class),
+            "claim {claim} is being moved to class {class}; continue without --to, or use --undo"
+        );
+        eprintln!("The move of claim {claim} continues at the step {:?}.", record.status.phase);
+    }
+    let mut moved = Vec::new();
+    if !arguments.confirmation.dry_run {
+        // Their pods may be stopped, so they do not wait for the plans of the others.
+        for record in &interrupted {
+            moved.extend(carry_out(kubectl, record.clone(), output).await?);
+        }
+    }
+
+    let plans = match &arguments.to {
+        Some(class) => make_plans(kubectl, arguments, class, moves).await?,
+        None if interrupted.is_empty() => bail!("no such move was interrupted; pass --to CLASS"),
+        None => Vec::new(),
+    };
+    if plans.is_empty() && interrupted.is_empty() {
+        eprintln!("All selected claims are in that class already.");
+    }
+    let refused = plans.iter().filter(|plan| plan.verdict.is_err()).count();
+    if confirm(&plans, arguments.confirmation, output)? {
+        for plan in &plans {
+            if let Some(record) = begin(kubectl, plan).await? {
+                moved.extend(carry_out(kubectl, record, output).await?);
+            }
+        }
+    }
+    print_next_steps(kubectl, &moved, output).await?;
+    ensure!(refused == 0, "{refused} of {} claims cannot be moved, and are unchanged", plans.len());
+    Ok(())
+}
+
+/// Plans the moves of the selected claims that are neither in `class` nor on their way there.
+async fn make_plans(
+    kubectl: &Kubectl,
+    arguments: &MoveArguments,
+    class: &str,
+    moves: &[Record],
+) -> Result<Vec<Plan>> {
+    let selection = &arguments.selection;
+    ensure!(
+        arguments.size.is_none() || selection.is_one_claim(),
+        "--size is accepted only with a single CLAIM"
+    );
+    let mut claims = selection.claims(kubectl, moves).await?;
+    ensure!(
+        !claims.is_empty() || !selection.moves(moves).is_empty(),
+        "no claim is selected; see `kubectl get pvc -A`"
+    );
+    let begun = moves.iter().filter(|record| record.status.to == class);
+    let begun = BTreeSet::from_iter(begun.map(|record| record.status.full_name()));
+    claims.retain(|claim| {
+        class_name(claim) != class && !begun.contains(&resources::meta::full_name(claim))
+    });
+    let toolbox = arguments.toolbox.resolve(kubectl).await;
+    let mut planner = Planner::new(kubectl, class, arguments.size, toolbox, moves).await?;
+    let mut plans = Vec::new();
+    for claim in claims {
+        plans.push(planner.plan(claim).await?);
+    }
+    Ok(plans)
+}
+
+/// Prints the plans, and returns whether to carry out those that are accepted.
+fn confirm(plans: &[Plan], confirmation: Confirmation, output: Output) -> Result<bool> {
+    if output.json {
+        output.line(&json!({"plan": Vec::from_iter(plans.iter().map(Plan::json))}).to_string())?;
+    } else if !plans.is_empty() {
+        output.line(&plan::render(plans))?;
+    }
+    let accepted = plans.iter().filter(|plan| plan.verdict.is_ok()).count();
+    Ok(accepted > 0 && confirmation.ask("Move these claims?")?)
+}
+
+/// Stores the record of an accepted plan, which is the first change of a move.
+async fn begin(kubectl: &Kubectl, plan: &Plan) -> Result<Option<Record>> {
+    let Ok(accepted) = &plan.verdict else { return Ok(None) };
+    let mut record = accepted.record.clone();
+    let claim = record.status.full_name();
+    // The claims before this one may have used up a quota.
+    let admitted = survey::check_admission(kubectl, &record, &plan.claim).await;
+    admitted.with_context(|| format!("claim {claim} cannot be moved, and is unchanged"))?;
+    record.volume = kubectl.all::<PersistentVolume>().query(record.old_volume()).await?;
+    ensure!(
+        Record::of(record.volume.clone())?.is_none(),
+        "another command has begun to move claim {claim}; see `holdfast claim status`"
+    );
+    record.save(kubectl, Phase::Copying)?;
+    Ok(Some(record))
+}
+
+/// Runs a move until the application is ready again. Returns its record if the claim is now on the new volume.
+async fn carry_out(kubectl: &Kubectl, record: Record, output: Output) -> Result<Option<Record>> {
+    let claim = record.status.full_name();
+    let interrupt = tokio::spawn(explain_interrupt(claim.clone()));
+    let mut run = Run::new(kubectl, record);
+    run.complete().await?;
+    let pause = run.await_pods().await?;
+    interrupt.abort();
+
+    let record = run.record;
+    match (record.status.phase, &record.details.failure) {
+        (_, Some(failure)) => bail!(
+            "the move of claim {claim} was cancelled, and its old volume is unchanged: {}",
+            failure.replace(char::is_control, " ")
+        ),
+        (Phase::Moved, None) => {}
+        (Phase::Finishing | Phase::Cancelling, None) => {
+            return ending::report(&record, output).map(|()| None);
+        }
+        _ => bail!("the move of claim {claim} was ended elsewhere; see `kubectl get pvc`"),
+    }
+    if let Some(warning) = &record.details.warning {
+        eprintln!("{claim}: {warning}");
+    }
+    let class = &record.status.to;
+    let seconds = pause.map(|pause| pause.as_secs_f64());
+    output.line(&match seconds {
+        _ if output.json => {
+            json!({"claim": claim, "class": class, "pause_seconds": seconds}).to_string()
+        }
+        Some(seconds) => {
+            format!("Claim {claim} is in class {class}. Its pods were ready after {seconds:.0} s.")
+        }
+        None => format!("Claim {claim} is in class {class}."),
+    })?;
+    Ok(Some(record))
+}
+
+async fn explain_interrupt(claim: String) {
+    if tokio::signal::ctrl_c().await.is_ok() {
+        eprintln!(
+            "holdfast: interrupted; the pods of the claim may be held. Continue with `holdfast claim \
+             move {claim}`, or add --undo."
+        );
+        std::process::exit(INTERRUPTED);
+    }
+}
+
+async fn print_next_steps(kubectl: &Kubectl, moved: &[Record], output: Output) -> Result<()> {
+    if moved.is_empty() {
+        return Ok(());
+    }
+    let mut changes = BTreeSet::new();
+    for record in moved {
+        let sets = kubectl.namespaced::<StatefulSet>(&record.status.namespace).query_list().await?;
+        changes.insert(manifests::advice(record, &sets));
+    }
+    if output.json {
+        return output.line(&json!({"manifest_changes": changes}).to_string());
+    }
+    output.line("\nChange this in Git, or wherever your manifests are:")?;
+    for change in changes {
+        output.line(&format!("- {change}"))?;
+    }
+    let claims = Vec::from_iter(moved.iter().map(|record| record.status.full_name())).join(" ");
+    output.line(&format!(
+        "Until then, do not let a reconciler replace a claim by force.\n\n\
+         The old volumes are kept. When you have checked the application, run one of:\n  \
+         holdfast claim move {claims} --finish\n  \
+         holdfast claim move {claims} --undo     (drops what was written since the move)"
+    ))
+}

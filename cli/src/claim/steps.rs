@@ -1,0 +1,267 @@
+//! The step that a move takes in each [`Phase`].
+//!
+//! A step looks only at the objects that were just read, so it may be interrupted anywhere, and repeated on
+//! another machine. Two rules keep the data:
+//!
+//! - The claim leaves the old volume only after a copy that ran wholly while the hold was in effect and no
+//!   pod was running. Whenever that is in doubt, the copying pod is deleted, and its result with it.
+//! - No volume is given up unless the claim is bound to the other one.
+
+use super::copier::{self, State, Task};
+use super::record::Record;
+use super::seen::Seen;
+use super::{claims, exchange, hold, pods};
+use crate::connection::kubectl::Kubectl;
+use anyhow::Result;
+use health::kubernetes::{node_name, volume_name};
+use health::moves::{ANNOTATION, Phase};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod};
+use resources::meta::{self, annotation};
+use serde_json::json;
+
+/// After this many interrupted copying pods, one command cancels the move.
+const MAX_INTERRUPTIONS: u32 = 5;
+
+/// What follows a step.
+pub enum Next {
+    /// Something was changed, and the next step can be taken at once.
+    Continue,
+    /// Kubernetes or the copying pod has to act, as this text says.
+    Wait(String),
+}
+
+/// Takes the steps of one move. Its fields only save requests, and may be forgotten at any time.
+pub struct Mover<'k> {
+    kubectl: &'k Kubectl,
+    /// This command has seen the hold in effect.
+    is_held: bool,
+    /// The UID of the copying pod that was told of the stop.
+    told: Option<String>,
+    interruptions: u32,
+}
+
+impl<'k> Mover<'k> {
+    pub fn new(kubectl: &'k Kubectl) -> Self {
+        Self { kubectl, is_held: false, told: None, interruptions: 0 }
+    }
+
+    pub async fn step(&mut self, seen: &Seen) -> Result<Next> {
+        if self.update_notice(seen)? {
+            return Ok(Next::Continue);
+        }
+        match (seen.record.status.phase, seen.original()) {
+            (Phase::Copying | Phase::Stopping | Phase::Completing, None) => {
+                self.fail(seen, "the claim was deleted")
+            }
+            (Phase::Copying, Some(claim)) => self.copy(seen, claim).await,
+            (Phase::Stopping, Some(_)) => self.stop(seen).await,
+            (Phase::Completing, Some(claim)) => self.complete(seen, claim).await,
+            (Phase::Exchanging, _) => self.exchange(seen).await,
+            (Phase::Starting, _) => match hold::lift(self.kubectl, &seen.record).await? {
+                Some(awaited) => Ok(Next::Wait(awaited)),
+                None => self.enter(&seen.record, Phase::Moved),
+            },
+            (Phase::Moved, _) => Ok(Next::Continue),
+            (Phase::Finishing, _) => self.finish(&seen.record),
+            (Phase::Reverting, _) => self.revert(seen).await,
+            (Phase::Cancelling, _) => self.cancel(seen).await,
+        }
+    }
+
+    /// Shows the state on the claim. Returns whether that has changed the claim.
+    fn update_notice(&self, seen: &Seen) -> Result<bool> {
+        let Some(claim) = &seen.claim else { return Ok(false) };
+        let notice = seen.record.notice();
+        if annotation(claim, ANNOTATION) == notice.as_deref() {
+            return Ok(false);
+        }
+        let patch = json!({"metadata": {"annotations": {ANNOTATION: notice}}});
+        self.kubectl
+            .namespaced::<Claim>(meta::namespace(claim))
+            .patch(meta::name(claim), &patch)?;
+        Ok(true)
+    }
+
+    fn enter(&self, record: &Record, phase: Phase) -> Result<Next> {
+        record.save(self.kubectl, phase)?;
+        Ok(Next::Continue)
+    }
+
+    fn fail(&self, seen: &Seen, reason: &str) -> Result<Next> {
+        let mut record = seen.record.clone();
+        record.details.failure = Some(reason.to_owned());
+        self.enter(&record, Phase::Cancelling)
+    }
+
+    async fn copy(&mut self, seen: &Seen, claim: &Claim) -> Result<Next> {
+        if seen.temporary.is_none() {
+            self.kubectl.query_create(&claims::temporary(&seen.record, claim)).await?;
+            return Ok(Next::Continue);
+        }
+        let node = pods::node(&seen.pods);
+        let Some(pod) = &seen.copier else {
+            let is_taken = claims::is_exclusive(claim) && !seen.writers().is_empty();
+            let task = if is_taken { Task::Provision } else { Task::Copy };
+            self.kubectl.query_create(&copier::pod(&seen.record, claim, task, node)).await?;
+            return Ok(Next::Continue);
+        };
+        // The application has moved, and cannot mount its volume while the copying pod has it.
+        if !claims::is_shared(claim)
+            && node.is_some_and(|node| ![node, ""].contains(&node_name(pod)))
+        {
+            pods::delete(self.kubectl, pod)?;
+            return Ok(Next::Wait(pods::stopping(pod)));
+        }
+        match State::of(pod) {
+            State::Running => {
+                let line = copier::last_line(self.kubectl, pod).await?;
+                if line != copier::READY {
+                    return Ok(Next::Wait(line));
+                }
+            }
+            State::Done => {}
+            state => return self.await_copier(seen, pod, state).await,
+        }
+        match seen.writers().into_iter().find_map(pods::why_irreplaceable) {
+            Some(reason) => Ok(Next::Wait(reason)),
+            None => self.enter(&seen.record, Phase::Stopping),
+        }
+    }
+
+    /// Handles a copying pod that is neither running nor done.
+    async fn await_copier(&mut self, seen: &Seen, pod: &Pod, state: State) -> Result<Next> {
+        match state {
+            State::Failed(reason) => self.fail(seen, &reason),
+            State::Interrupted(reason) if self.interruptions == MAX_INTERRUPTIONS => {
+                self.fail(seen, &format!("the copying pod keeps ending ({reason})"))
+            }
+            State::Interrupted(reason) => {
+                pods::delete(self.kubectl, pod)?;
+                self.interruptions += 1;
+                Ok(Next::Wait(format!("starting again, because the copying pod ended ({reason})")))
+            }
+            State::Deleting => Ok(Next::Wait(pods::stopping(pod))),
+            State::Starting | State::Running | State::Done => {
+                let unbound = seen.temporary.as_ref().filter(|claim| volume_name(claim).is_empty());
+                if let Some(claim) = unbound
+                    && let Some(warning) = pods::last_warning(self.kubectl, claim).await
+                {
+                    return Ok(Next::Wait(format!("waiting for the new volume ({warning})")));
+                }
+                Ok(Next::Wait(pods::delay(self.kubectl, pod).await))
+            }
+        }
+    }
+
+    async fn stop(&mut self, seen: &Seen) -> Result<Next> {
+        // Whatever such a pod has done, it did so before the application stopped.
+        if let Some(pod) = seen.copier.as_ref().filter(|pod| State::of(pod) == State::Done) {
+            pods::delete(self.kubectl, pod)?;
+        }
+        match self.hold_and_stop(seen).await? {
+            Some(next) => Ok(next),
+            None => self.enter(&seen.record, Phase::Completing),
+        }
+    }
+
+    /// Returns `None` once the hold is in effect, and no pod that was created before it is left.
+    async fn hold_and_stop(&mut self, seen: &Seen) -> Result<Option<Next>> {
+        if self.is_held {
+            return Ok(pods::stop(self.kubectl, &seen.writers())?.map(Next::Wait));
+        }
+        let awaited = hold::impose(self.kubectl, &seen.record).await?;
+        self.is_held = awaited.is_none();
+        // The pods must be listed again.
+        Ok(Some(awaited.map_or(Next::Continue, Next::Wait)))
+    }
+
+    async fn complete(&mut self, seen: &Seen, claim: &Claim) -> Result<Next> {
+        if !seen.writers().is_empty() {
+            return self.stop_again(seen);
+        }
+        if seen.temporary.as_ref().is_none_or(|claim| claim.metadata.deletion_timestamp.is_some()) {
+            return self.fail(seen, "the temporary claim was deleted");
+        }
+        let Some(pod) = &seen.copier else {
+            self.kubectl.query_create(&copier::pod(&seen.record, claim, Task::Copy, None)).await?;
+            return Ok(Next::Continue);
+        };
+        match State::of(pod) {
+            State::Running if self.told != pod.metadata.uid => {
+                copier::announce_stop(self.kubectl, pod).await?;
+                self.told.clone_from(&pod.metadata.uid);
+                Ok(Next::Wait("copying the rest".into()))
+            }
+            State::Running => Ok(Next::Wait(copier::last_line(self.kubectl, pod).await?)),
+            State::Done => {
+                let (exchange, last_line) = tokio::join!(
+                    exchange::prepare(self.kubectl, seen, claim),
+                    copier::last_line(self.kubectl, pod)
+                );
+                let mut record = seen.record.clone();
+                record.details.exchange = Some(exchange?);
+                record.details.warning = last_line.ok().filter(|line| line.starts_with("warning:"));
+                self.enter(&record, Phase::Exchanging)
+            }
+            state => self.await_copier(seen, pod, state).await,
+        }
+    }
+
+    /// Discards the copying pod, because the application may have written since that was told of the stop.
+    fn stop_again(&mut self, seen: &Seen) -> Result<Next> {
+        if let Some(pod) = &seen.copier {
+            pods::delete(self.kubectl, pod)?;
+        }
+        self.is_held = false;
+        self.enter(&seen.record, Phase::Stopping)
+    }
+
+    async fn exchange(&mut self, seen: &Seen) -> Result<Next> {
+        // An administrator may have removed the hold or a gate after an interruption, to get the pods back.
+        if seen.original().is_some()
+            && (!seen.writers().is_empty() || !hold::exists(self.kubectl, &seen.record)?)
+        {
+            return self.stop_again(seen);
+        }
+        match exchange::bind(self.kubectl, seen, &claims::on_new_volume(&seen.record)?).await? {
+            Some(awaited) => Ok(Next::Wait(awaited)),
+            None => self.enter(&seen.record, Phase::Starting),
+        }
+    }
+
+    fn finish(&self, record: &Record) -> Result<Next> {
+        let new = record.exchange()?;
+        exchange::set_reclaim_policy(self.kubectl, &new.new_volume, &new.new_reclaim_policy)?;
+        record.erase(self.kubectl)?;
+        Ok(Next::Continue)
+    }
+
+    async fn revert(&mut self, seen: &Seen) -> Result<Next> {
+        let old_volume = seen.record.old_volume();
+        if !seen.claim.as_ref().is_some_and(|claim| claims::is_bound_to(claim, old_volume))
+            && let Some(next) = self.hold_and_stop(seen).await?
+        {
+            return Ok(next);
+        }
+        match exchange::bind(self.kubectl, seen, &claims::on_old_volume(&seen.record)?).await? {
+            Some(awaited) => Ok(Next::Wait(awaited)),
+            None => self.enter(&seen.record, Phase::Cancelling),
+        }
+    }
+
+    /// Does not wait for the copying pod, whose node may be down.
+    async fn cancel(&self, seen: &Seen) -> Result<Next> {
+        let record = &seen.record;
+        if let Some(pod) = &seen.copier {
+            pods::delete(self.kubectl, pod)?;
+        }
+        if let Some(awaited) = hold::lift(self.kubectl, record).await? {
+            return Ok(Next::Wait(awaited));
+        }
+        let claims = self.kubectl.namespaced::<Claim>(&record.status.namespace);
+        claims.start_deletion(&record.object_name())?;
+        exchange::abandon_new_volume(self.kubectl, record)?;
+        record.erase(self.kubectl)?;
+        Ok(Next::Continue)
+    }
+}

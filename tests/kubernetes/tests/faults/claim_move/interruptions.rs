@@ -1,0 +1,170 @@
+//! PostgreSQL commits rows while its claim is moved, and while everything that takes part in the move is killed.
+
+use super::support::{
+    HOLDFAST, LOCAL, LocalVolume, NODE, assert_no_trace, class_of, command, text, try_move,
+};
+use crate::everyday::operator::plugin;
+use kubernetes::fixture::{Fixture, Namespace, now};
+use kubernetes::ledger::Ledger;
+use kubernetes::postgres::{Postgres, Spec};
+use kubernetes::{TIMEOUT, poll};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+const CLAIM: &str = "data-pg-0";
+const MOVE_IN: &str = "data-pg-0 --to holdfast-replicated";
+
+/// Runs a move again and again, and kills it after each of its changes. `after_kill` gets the step that the move
+/// is then at. Returns what the last command has printed.
+fn move_with_kills(
+    cluster: &Fixture,
+    namespace: &Namespace,
+    arguments: &str,
+    mut after_kill: impl FnMut(&str),
+) -> String {
+    let directory = tempfile::tempdir().unwrap();
+    let kubectl = directory.path().join("kubectl");
+    fs::write(&kubectl, include_str!("killing-kubectl.sh")).unwrap();
+    fs::set_permissions(&kubectl, Permissions::from_mode(0o755)).unwrap();
+    loop {
+        let mut killed = command(cluster, directory.path(), namespace, arguments);
+        let output = killed.env("KUBECTL", cluster.program()).output().unwrap();
+        print!("{}", text(&output));
+        if output.status.code().is_some() {
+            return text(&output);
+        }
+        let moves = cluster.administer(&["claim", "status"]).unwrap();
+        let moves: serde_json::Value = serde_json::from_str(&moves).unwrap();
+        let step = moves[0]["phase"].as_str().unwrap_or_default();
+        println!("killed at the step {step:?}");
+        after_kill(step);
+    }
+}
+
+/// Runs `work` beside a loop that applies the claim's old manifest, as a reconciler would.
+fn beside_reconciler(cluster: &Fixture, namespace: &Namespace, work: impl FnOnce() + Send) {
+    let manifest = format!(
+        "{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {CLAIM}}}, spec: \
+         {{storageClassName: {LOCAL}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}}}"
+    );
+    let apply = ["apply", "--server-side", "--validate=false", "-n", &namespace.name, "-f", "-"];
+    let was_refused = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let working = scope.spawn(work);
+        poll(4 * TIMEOUT, || {
+            if let Err(error) = cluster.kubectl_with(&apply, &format!("---\n{manifest}")) {
+                was_refused
+                    .fetch_or(error.to_string().contains("is exchanging"), Ordering::Relaxed);
+            }
+            working.is_finished().then_some(())
+        });
+    });
+    println!("the reconciler was kept from creating the claim: {was_refused:?}");
+}
+
+#[test]
+fn postgres_moves_in_although_the_command_is_killed_after_every_change() {
+    let name = "postgres_moves_in_although_the_command_is_killed_after_every_change";
+    let Some(cluster) = Fixture::with_fault(name, "in") else { return };
+    let _old = LocalVolume::new(&cluster, "e2e-move-killed", "1Gi", "ReadWriteOnce");
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-killed").unwrap();
+    let spec = Spec { class: LOCAL, ..Spec::default() };
+    let _postgres = Postgres::start(&cluster, &namespace, &spec).unwrap();
+    let ledger = Ledger::start(&cluster, &namespace, "n1").unwrap();
+
+    let mut steps = Vec::new();
+    beside_reconciler(&cluster, &namespace, || {
+        move_with_kills(&cluster, &namespace, MOVE_IN, |step| {
+            if steps.last().is_some_and(|last| last == step) {
+                return;
+            }
+            steps.push(step.to_owned());
+            if step == "Exchanging" {
+                let status = plugin(&cluster, "status");
+                assert!(status.contains("step Exchanging, and its pods are held"), "{status}");
+            }
+        });
+    });
+    assert_eq!(steps, ["", "Copying", "Stopping", "Completing", "Exchanging", "Starting", "Moved"]);
+    assert_eq!(class_of(&cluster, &namespace, CLAIM), HOLDFAST);
+    ledger.after(now(), TIMEOUT).unwrap();
+    ledger.audit().unwrap();
+
+    try_move(&cluster, &namespace, "--finish").unwrap();
+    assert_no_trace(&cluster);
+    let old = cluster.get(&["pv", "e2e-move-killed"]).unwrap();
+    assert_eq!(old["status"]["phase"], "Released");
+}
+
+#[test]
+#[ignore = "only in `make prove`"]
+fn postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost() {
+    let name = "postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost";
+    let Some(cluster) = Fixture::with_fault(name, "in") else { return };
+    let _new = LocalVolume::new(&cluster, "e2e-move-out", "1Gi", "ReadWriteOnce");
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-out").unwrap();
+    let spec = Spec { node: Some(NODE.into()), ..Spec::default() };
+    let postgres = Postgres::start(&cluster, &namespace, &spec).unwrap();
+    let ledger = Ledger::start(&cluster, &namespace, "n1").unwrap();
+    let old_volume = postgres.volume(0).unwrap();
+
+    let mut faults = vec![
+        ("Exchanging", Fault::HoldRemoved),
+        ("Completing", Fault::NodeCrashed),
+        ("Stopping", Fault::CopierDeleted),
+    ];
+    move_with_kills(&cluster, &namespace, &format!("{CLAIM} --to {LOCAL}"), |step| {
+        if let Some((_, fault)) = faults.pop_if(|(at, _)| *at == step) {
+            fault.inject(&cluster, &namespace, &ledger);
+        }
+    });
+    assert!(faults.is_empty());
+    assert_eq!(class_of(&cluster, &namespace, CLAIM), LOCAL);
+    ledger.after(now(), TIMEOUT).unwrap();
+    ledger.audit().unwrap();
+
+    // The way back is interrupted in the same way.
+    postgres.sql(0, "create table since_the_move ()").unwrap();
+    move_with_kills(&cluster, &namespace, "--undo", |_| {});
+    postgres.ready(0).unwrap();
+    assert_eq!(postgres.volume(0).unwrap(), old_volume);
+    assert_eq!(postgres.sql(0, "select to_regclass('since_the_move')").unwrap(), "");
+    assert_eq!(postgres.sql(0, "select count(*) > 0 from ledger").unwrap(), "t");
+    let abandoned = cluster.get(&["pv", "e2e-move-out"]).unwrap();
+    assert_eq!(abandoned["spec"]["persistentVolumeReclaimPolicy"], "Retain");
+    cluster.kubectl(&["delete", "pv", "e2e-move-out"]).unwrap();
+    assert_no_trace(&cluster);
+    cluster.wait_healthy(TIMEOUT).unwrap();
+}
+
+enum Fault {
+    CopierDeleted,
+    NodeCrashed,
+    /// An administrator gets the application back by hand, and that commits more rows to the old volume.
+    HoldRemoved,
+}
+
+impl Fault {
+    fn inject(&self, cluster: &Fixture, namespace: &Namespace, ledger: &Ledger<'_>) {
+        match self {
+            Self::CopierDeleted => {
+                let copier = "--selector=holdfast.dev/move";
+                cluster.kubectl(&["delete", "pod", "-n", &namespace.name, copier]).unwrap();
+            }
+            Self::NodeCrashed => {
+                cluster.fault("crash", NODE).unwrap();
+                cluster.fault("boot", NODE).unwrap();
+            }
+            Self::HoldRemoved => {
+                let all =
+                    cluster.kubectl(&["get", "mutatingwebhookconfigurations", "-oname"]).unwrap();
+                let hold = all.lines().find(|name| name.contains("holdfast-move-")).unwrap();
+                cluster.kubectl(&["delete", hold]).unwrap();
+                namespace.delete_pod("pg-0").unwrap();
+                ledger.after(now(), TIMEOUT).unwrap();
+            }
+        }
+    }
+}

@@ -84,7 +84,8 @@ fn remove_claims(kubectl: &Kubectl, seen: &Seen) -> Result<String> {
         kubectl.delete_unchanged(*claim)?;
     }
     // Kubernetes keeps a claim while a scheduled pod names it, even one that has terminated.
-    let blocking = seen.pods.iter().filter(|pod| has_terminated(pod)).chain(&seen.copier);
+    let terminated = seen.pods.iter().filter(|pod| has_terminated(pod));
+    let blocking = terminated.chain(&seen.copier).chain(&seen.surveyors);
     for pod in blocking.clone() {
         pods::delete(kubectl, pod)?;
     }

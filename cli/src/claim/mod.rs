@@ -116,8 +116,9 @@ async fn move_claims(
     moves: &[Record],
     output: Output,
 ) -> Result<()> {
-    let mut interrupted = arguments.selection.moves(moves);
-    interrupted.retain(|record| record.status.phase != Phase::Moved);
+    let selected = arguments.selection.moves(moves).into_iter();
+    let (mut moved, interrupted): (Vec<_>, Vec<_>) =
+        selected.partition(|record| record.status.phase == Phase::Moved);
     for record in &interrupted {
         let claim = record.status.full_name();
         let class = &record.status.to;
@@ -127,7 +128,6 @@ async fn move_claims(
         );
         eprintln!("The move of claim {claim} continues at the step {:?}.", record.status.phase);
     }
-    let mut moved = Vec::new();
     if !arguments.confirmation.dry_run {
         // Their pods may be stopped, so they do not wait for the plans of the others.
         for record in &interrupted {
@@ -137,7 +137,9 @@ async fn move_claims(
 
     let plans = match &arguments.to {
         Some(class) => make_plans(kubectl, arguments, class, moves).await?,
-        None if interrupted.is_empty() => bail!("no such move was interrupted; pass --to CLASS"),
+        None if interrupted.is_empty() && moved.is_empty() => {
+            bail!("no such claim is being moved; pass --to CLASS to begin")
+        }
         None => Vec::new(),
     };
     if plans.is_empty() && interrupted.is_empty() {

@@ -15,8 +15,20 @@ const REPLACING: [&str; 4] = ["StatefulSet", "ReplicaSet", "DaemonSet", "Replica
 
 /// Those of `pods` that name `claim`, which is `namespace/name`, except for the move's own.
 pub fn of_claim(pods: &[Pod], claim: &str) -> Vec<Pod> {
-    let users = pods.iter().filter(|pod| claims(pod).any(|name| name == claim));
-    users.filter(|pod| meta::label(*pod, copier::LABEL).is_none()).cloned().collect()
+    pods.iter().filter(|pod| uses(pod, claim) && !is_own(pod)).cloned().collect()
+}
+
+/// Those of `pods` that name `claim`, and that a move or its plan has created.
+pub fn own_of_claim<'p>(pods: &'p [Pod], claim: &str) -> impl Iterator<Item = &'p Pod> {
+    pods.iter().filter(move |pod| uses(pod, claim) && is_own(pod))
+}
+
+fn uses(pod: &Pod, claim: &str) -> bool {
+    claims(pod).any(|name| name == claim)
+}
+
+fn is_own(pod: &Pod) -> bool {
+    meta::label(pod, copier::LABEL).is_some()
 }
 
 pub fn gates(pod: &Pod) -> &[PodSchedulingGate] {

@@ -16,6 +16,8 @@ pub struct Seen {
     pub copier: Option<Pod>,
     /// The application's pods that name the claim, in any state.
     pub pods: Vec<Pod>,
+    /// The pods that have measured the claim for a plan, and whose command was killed.
+    pub surveyors: Vec<Pod>,
 }
 
 impl Seen {
@@ -37,6 +39,10 @@ impl Seen {
             temporary: claims.iter().find(|claim| meta::name(*claim) == name).cloned(),
             copier: pods.iter().find(|pod| meta::name(*pod) == name).cloned(),
             pods: pods::of_claim(&pods, &record.status.full_name()),
+            surveyors: pods::own_of_claim(&pods, &record.status.full_name())
+                .filter(|pod| meta::name(*pod) != name)
+                .cloned()
+                .collect(),
             record,
         }))
     }

@@ -217,16 +217,20 @@ impl<'k> Mover<'k> {
     }
 
     async fn exchange(&mut self, seen: &Seen) -> Result<Next> {
-        // An administrator may have removed the hold or a gate after an interruption, to get the pods back.
-        if seen.original().is_some()
-            && (!seen.writers().is_empty() || !hold::exists(self.kubectl, &seen.record)?)
-        {
+        if seen.original().is_some() && !self.is_copy_current(seen)? {
             return self.stop_again(seen);
         }
         match exchange::bind(self.kubectl, seen, &claims::on_new_volume(&seen.record)?).await? {
             Some(awaited) => Ok(Next::Wait(awaited)),
             None => self.enter(&seen.record, Phase::Starting),
         }
+    }
+
+    /// After an interruption, an administrator may have removed the hold or a gate, to get the pods back.
+    fn is_copy_current(&self, seen: &Seen) -> Result<bool> {
+        Ok(seen.copier.as_ref().is_some_and(|pod| State::of(pod) == State::Done)
+            && seen.writers().is_empty()
+            && hold::exists(self.kubectl, &seen.record)?)
     }
 
     fn finish(&self, record: &Record) -> Result<Next> {

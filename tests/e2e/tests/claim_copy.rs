@@ -43,8 +43,8 @@ struct Copy {
 
 impl Copy {
     /// Returns when the script waits for the application to stop.
-    fn start(name: &str) -> Self {
-        let dir = unused_dir(name);
+    fn start() -> Self {
+        let dir = unused_dir();
         for part in ["old", "new", "state"] {
             fs::create_dir_all(dir.join(part)).unwrap();
         }
@@ -86,7 +86,7 @@ fn shell(dir: &std::path::Path, commands: &str) -> String {
 
 #[test]
 fn changes_after_the_first_copy_arrive_even_if_times_hide_them() {
-    let mut copy = Copy::start("claim-copy");
+    let mut copy = Copy::start();
     assert_eq!(copy.run_in("new", DESCRIBE), copy.run_in("old", DESCRIBE));
     copy.run_in("old", HIDDEN_CHANGES);
     copy.run_in("old", OTHER_CHANGES);
@@ -100,7 +100,7 @@ fn changes_after_the_first_copy_arrive_even_if_times_hide_them() {
 
 #[test]
 fn a_file_that_cannot_be_brought_up_to_date_is_a_failure() {
-    let mut copy = Copy::start("claim-copy-differs");
+    let mut copy = Copy::start();
     copy.run_in("new", "chattr +i db/other");
     copy.run_in("old", "chmod 600 db/other");
     let (status, last_line) = copy.complete();

@@ -4,26 +4,24 @@ use super::support::{
     HOLDFAST, LOCAL, LocalVolume, NODE, assert_no_trace, class_of, command, text, try_move,
 };
 use crate::everyday::operator::plugin;
+use kubernetes::TIMEOUT;
 use kubernetes::fixture::{Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
-use kubernetes::{TIMEOUT, poll};
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 
 const CLAIM: &str = "data-pg-0";
 const MOVE_IN: &str = "data-pg-0 --to holdfast-replicated";
 
 /// Runs a move again and again, and kills it after each of its changes. `after_kill` gets the step that the move
-/// is then at. Returns what the last command has printed.
+/// is then at.
 fn move_with_kills(
     cluster: &Fixture,
     namespace: &Namespace,
     arguments: &str,
     mut after_kill: impl FnMut(&str),
-) -> String {
+) {
     let directory = tempfile::tempdir().unwrap();
     let kubectl = directory.path().join("kubectl");
     fs::write(&kubectl, include_str!("killing-kubectl.sh")).unwrap();
@@ -33,7 +31,7 @@ fn move_with_kills(
         let output = killed.env("KUBECTL", cluster.program()).output().unwrap();
         print!("{}", text(&output));
         if output.status.code().is_some() {
-            return text(&output);
+            return;
         }
         let moves = cluster.administer(&["claim", "status"]).unwrap();
         let moves: serde_json::Value = serde_json::from_str(&moves).unwrap();
@@ -43,25 +41,16 @@ fn move_with_kills(
     }
 }
 
-/// Runs `work` beside a loop that applies the claim's old manifest, as a reconciler would.
-fn beside_reconciler(cluster: &Fixture, namespace: &Namespace, work: impl FnOnce() + Send) {
+/// Applies the claim's old manifest, as a reconciler would.
+fn reconcile(cluster: &Fixture, namespace: &Namespace) -> anyhow::Result<String> {
     let manifest = format!(
-        "{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {CLAIM}}}, spec: \
-         {{storageClassName: {LOCAL}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}}}"
+        "apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {{name: {CLAIM}}}
+spec: {{storageClassName: {LOCAL}, accessModes: [ReadWriteOnce], resources: {{requests: {{storage: 1Gi}}}}}}"
     );
     let apply = ["apply", "--server-side", "--validate=false", "-n", &namespace.name, "-f", "-"];
-    let was_refused = AtomicBool::new(false);
-    thread::scope(|scope| {
-        let working = scope.spawn(work);
-        poll(4 * TIMEOUT, || {
-            if let Err(error) = cluster.kubectl_with(&apply, &format!("---\n{manifest}")) {
-                was_refused
-                    .fetch_or(error.to_string().contains("is exchanging"), Ordering::Relaxed);
-            }
-            working.is_finished().then_some(())
-        });
-    });
-    println!("the reconciler was kept from creating the claim: {was_refused:?}");
+    cluster.kubectl_with(&apply, &manifest)
 }
 
 #[test]
@@ -75,18 +64,21 @@ fn postgres_moves_in_although_the_command_is_killed_after_every_change() {
     let ledger = Ledger::start(&cluster, &namespace, "n1").unwrap();
 
     let mut steps = Vec::new();
-    beside_reconciler(&cluster, &namespace, || {
-        move_with_kills(&cluster, &namespace, MOVE_IN, |step| {
-            if steps.last().is_some_and(|last| last == step) {
-                return;
-            }
-            steps.push(step.to_owned());
-            if step == "Exchanging" {
-                let status = plugin(&cluster, "status");
-                assert!(status.contains("step Exchanging, and its pods are held"), "{status}");
-            }
-        });
+    let mut was_claim_protected = false;
+    move_with_kills(&cluster, &namespace, MOVE_IN, |step| {
+        if let Err(error) = reconcile(&cluster, &namespace) {
+            was_claim_protected |= error.to_string().contains("is exchanging the volume");
+        }
+        if steps.last().is_some_and(|last| last == step) {
+            return;
+        }
+        steps.push(step.to_owned());
+        if step == "Exchanging" {
+            let status = plugin(&cluster, "status");
+            assert!(status.contains("step Exchanging, and its pods are held"), "{status}");
+        }
     });
+    assert!(was_claim_protected);
     assert_eq!(steps, ["", "Copying", "Stopping", "Completing", "Exchanging", "Starting", "Moved"]);
     assert_eq!(class_of(&cluster, &namespace, CLAIM), HOLDFAST);
     ledger.after(now(), TIMEOUT).unwrap();

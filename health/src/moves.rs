@@ -19,7 +19,8 @@ pub const ANNOTATION: &str = "holdfast.dev/move";
 ///                       Cancelling ◀───────────────────── Reverting
 /// ```
 ///
-/// Until the claim is deleted in `Exchanging`, a move returns to `Stopping` if a pod may have run since.
+/// Until the claim is deleted in `Exchanging`, a move returns to `Stopping` if a pod may have run since, which
+/// includes every interruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Phase {
     /// The data are copied while the application runs.
@@ -38,7 +39,7 @@ pub enum Phase {
     Finishing,
     /// The pods are stopped, and the claim is recreated on the old volume.
     Reverting,
-    /// The pods are released, and the new volume is given up.
+    /// The pods are released, and the new volume is given up or set aside.
     Cancelling,
 }
 

@@ -41,7 +41,7 @@ pub fn is_bound_to(claim: &Claim, volume: &str) -> bool {
 }
 
 /// The claim for which the new volume is provisioned. It has none of the labels of `original`, by which
-/// schedules and reconcilers would select it.
+/// a reconciler would take it for its own.
 pub fn temporary(record: &Record, original: &Claim) -> Claim {
     let metadata = ObjectMeta {
         namespace: Some(record.status.namespace.clone()),
@@ -93,9 +93,14 @@ pub fn on_old_volume(record: &Record) -> Result<Claim> {
 
 /// The application's claim on the new volume.
 pub fn on_new_volume(record: &Record) -> Result<Claim> {
-    let mut claim = on_old_volume(record)?;
-    claim.annotations_mut().remove(CLASS_ANNOTATION);
-    let volume_name = Some(record.exchange()?.new_volume.clone());
-    claim.spec = Some(PersistentVolumeClaimSpec { volume_name, ..new_spec(record, &claim) });
+    let mut claim = in_new_class(record, on_old_volume(record)?);
+    claim.spec.get_or_insert_default().volume_name = Some(record.exchange()?.new_volume.clone());
     Ok(claim)
+}
+
+/// Changes the [`manifest`] of the application's claim to the new class, without a volume.
+pub fn in_new_class(record: &Record, mut claim: Claim) -> Claim {
+    claim.annotations_mut().remove(CLASS_ANNOTATION);
+    claim.spec = Some(new_spec(record, &claim));
+    claim
 }

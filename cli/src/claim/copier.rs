@@ -28,6 +28,8 @@ const SCRIPT: &str = include_str!("copy.sh");
 const CONTAINER: &str = "copy";
 /// The script's exit status if another attempt would fail too.
 const FAILED: i32 = 3;
+/// Its exit status for [`Task::Provision`], which must not pass for a complete copy.
+const PROVISIONED: i32 = 5;
 /// For requests to a kubelet, whose node may be down.
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -77,6 +79,8 @@ pub fn pod(record: &Record, claim: &PersistentVolumeClaim, task: Task, node: Opt
             namespace: Some(record.status.namespace.clone()),
             name: Some(record.object_name()),
             labels: Some([(LABEL.to_owned(), record.details.id.clone())].into()),
+            // Otherwise Holdfast would warn that the pod cannot fail over.
+            annotations: Some([("holdfast.dev/placement".into(), "disabled".into())].into()),
             owner_references: Some(vec![record.owner()]),
             ..Default::default()
         },
@@ -166,7 +170,9 @@ fn on_node(node: &str) -> Affinity {
 pub enum State {
     Starting,
     Running,
-    /// Its task is complete.
+    /// It has mounted the new volume, which was its whole task.
+    Provisioned,
+    /// Its measurement or its copy is complete.
     Done,
     /// The copy cannot succeed, for this reason.
     Failed(String),
@@ -186,6 +192,7 @@ impl State {
         let state = status.and_then(|status| status.state.clone()).unwrap_or_default();
         match state.terminated {
             Some(end) if end.exit_code == 0 => Self::Done,
+            Some(end) if end.exit_code == PROVISIONED => Self::Provisioned,
             Some(end) => {
                 let log = end.message.unwrap_or_default();
                 let last_line = log.lines().last().unwrap_or_default();

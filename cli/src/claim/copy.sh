@@ -1,5 +1,6 @@
 # The program of the pods of `holdfast claim move`.
 #   bash copy.sh measure OLD              prints the bytes in use and the number of files
+#   bash copy.sh provision OLD            does nothing, and says so with exit status 5
 #   bash copy.sh copy OLD NEW STATE       makes NEW equal to OLD
 # OLD and NEW are both directories or both block devices. STATE is an empty directory.
 #
@@ -109,6 +110,8 @@ copy_files() {
   await_stop
 
   is_last=true
+  # An NFS client would otherwise report for up to a minute what it saw in the last round.
+  find "$old" -exec stat --cached=never -c %Z {} + >/dev/null || fail "the old volume cannot be listed"
   round "copying the rest"
   # rsync skips a file whose size and modification time are unchanged.
   if [ -s "$state/unverified" ]; then
@@ -150,5 +153,6 @@ measure() {
 
 case $task in
   measure) measure ;;
+  provision) exit 5 ;;
   copy) if [ -b "$old" ]; then copy_device; else copy_files; fi ;;
 esac

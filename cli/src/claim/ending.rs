@@ -1,9 +1,9 @@
 //! `--undo` and `--finish`, each of which gives up one of a claim's two volumes.
 
-use super::claims;
-use super::record::{RETAIN, Record};
+use super::record::{Exchange, RETAIN, Record};
 use super::run::Run;
 use super::seen::Seen;
+use super::{claims, survey};
 use crate::connection::kubectl::Kubectl;
 use crate::terminal::confirm::Confirmation;
 use crate::terminal::output::Output;
@@ -37,6 +37,9 @@ impl Ending {
         for known in &moves {
             let seen = Seen::read(kubectl, known).await?.context("the move has just ended")?;
             let Decision { phase, consequence } = self.decide(&seen)?;
+            if phase == Phase::Reverting {
+                survey::check_recreation(kubectl, &claims::on_old_volume(&seen.record)?).await?;
+            }
             eprintln!("Claim {}: {consequence}.", known.status.full_name());
             decided.push((seen.record, phase));
         }
@@ -46,10 +49,13 @@ impl Ending {
         for (mut record, phase) in decided {
             // This fails if the move has gone on while the user was reading.
             record.save(kubectl, phase)?;
+            let may_stop_pods = phase == Phase::Reverting || record.status.phase.holds_pods();
             record.status.phase = phase;
             let mut run = Run::new(kubectl, record);
             run.complete().await?;
-            run.await_pods().await?;
+            if may_stop_pods {
+                run.await_pods().await?;
+            }
             report(&run.record, output)?;
         }
         Ok(())
@@ -78,7 +84,7 @@ impl Ending {
                 let exchange = record.exchange()?;
                 let new = &exchange.new_volume;
                 ensure!(
-                    seen.claim.as_ref().is_some_and(|claim| claims::is_bound_to(claim, new)),
+                    seen.is_bound_to(new),
                     "claim {claim} is no longer bound to volume {new}, so both {new} and {old} are \
                      kept; bind the one that you need to a claim, and delete the other"
                 );
@@ -112,8 +118,11 @@ pub fn report(record: &Record, output: Output) -> Result<()> {
     }
     let other = match &record.details.exchange {
         Some(exchange) if is_finished => fate(record.old_volume(), &exchange.old_reclaim_policy),
-        Some(exchange) => fate(&exchange.new_volume, &exchange.new_reclaim_policy),
+        Some(Exchange { new_volume, .. }) => format!(
+            "volume {new_volume} is retained. If the application works, have it deleted with:\n  \
+             kubectl patch pv {new_volume} -p '{{\"spec\": {{\"persistentVolumeReclaimPolicy\": \"Delete\"}}}}'"
+        ),
         None => "the reclaim policy of the copy's volume decides whether that is deleted".into(),
     };
-    output.line(&format!("Claim {claim} is in class {class}; {other}."))
+    output.line(&format!("Claim {claim} is in class {class}; {other}"))
 }

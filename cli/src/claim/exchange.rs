@@ -48,12 +48,14 @@ pub async fn bind(kubectl: &Kubectl, seen: &Seen, wanted: &Claim) -> Result<Opti
     let volume = volume_name(wanted);
     let name = meta::full_name(wanted);
     match &seen.claim {
-        Some(claim) if claims::is_bound_to(claim, volume) => return Ok(None),
+        Some(_) if seen.is_bound_to(volume) => return Ok(None),
         Some(claim) if volume_name(claim) == volume && !is_deleted(claim) => {}
         Some(_) => return remove_claims(kubectl, seen).map(Some),
         None if seen.temporary.is_some() => return remove_claims(kubectl, seen).map(Some),
         None => {
-            reserve(kubectl, wanted).await?;
+            if let Some(awaited) = reserve(kubectl, wanted).await? {
+                return Ok(Some(awaited));
+            }
             kubectl.query_create(wanted).await?;
         }
     }
@@ -95,9 +97,19 @@ fn remove_claims(kubectl: &Kubectl, seen: &Seen) -> Result<String> {
     })
 }
 
-/// Makes the volume of `claim` available again, but only to a claim of that name.
-async fn reserve(kubectl: &Kubectl, claim: &Claim) -> Result<()> {
+/// Makes the volume of `claim` available again, but only to a claim of that name. Returns what must happen first.
+async fn reserve(kubectl: &Kubectl, claim: &Claim) -> Result<Option<String>> {
     let volume = kubectl.all::<PersistentVolume>().query(volume_name(claim)).await?;
+    // Another command may have bound it since the claims were read, or an administrator who inspects it.
+    if let Some(ObjectReference { namespace: Some(namespace), name: Some(name), .. }) =
+        claim_ref(&volume)
+        && kubectl.namespaced::<Claim>(namespace).exists(name)?
+    {
+        return Ok(Some(format!(
+            "volume {} belongs to claim {namespace}/{name}",
+            meta::name(&volume)
+        )));
+    }
     let patch = json!({
         "metadata": {"resourceVersion": volume.metadata.resource_version},
         "spec": {"claimRef": {
@@ -107,21 +119,23 @@ async fn reserve(kubectl: &Kubectl, claim: &Claim) -> Result<()> {
             "resourceVersion": null,
         }},
     });
-    kubectl.all::<PersistentVolume>().patch(volume_name(claim), &patch)
+    kubectl.all::<PersistentVolume>().patch(volume_name(claim), &patch)?;
+    Ok(None)
 }
 
 pub fn set_reclaim_policy(kubectl: &Kubectl, volume: &str, policy: &str) -> Result<()> {
     change_volume(kubectl, volume, policy, None)
 }
 
-/// Leaves the new volume as if only its temporary claim had ever had it, so that its own reclaim policy applies.
-pub fn abandon_new_volume(kubectl: &Kubectl, record: &Record) -> Result<()> {
+/// Retains the new volume, and keeps any later claim from binding it. It may be the only usable one: that a
+/// claim is bound to the old volume does not show that a pod can mount that.
+pub fn set_aside_new_volume(kubectl: &Kubectl, record: &Record) -> Result<()> {
     let Some(exchange) = &record.details.exchange else { return Ok(()) };
     if !kubectl.all::<PersistentVolume>().exists(&exchange.new_volume)? {
         return Ok(());
     }
     let claim_ref = Some(exchange.new_claim_ref.clone());
-    change_volume(kubectl, &exchange.new_volume, &exchange.new_reclaim_policy, claim_ref)
+    change_volume(kubectl, &exchange.new_volume, RETAIN, claim_ref)
 }
 
 fn change_volume(

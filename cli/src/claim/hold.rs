@@ -35,15 +35,11 @@ pub fn gate(record: &Record) -> String {
     format!("holdfast.dev/move-{}", record.details.id)
 }
 
-pub fn exists(kubectl: &Kubectl, record: &Record) -> Result<bool> {
-    kubectl.all::<Configuration>().exists(&record.object_name())
-}
-
 /// Creates the hold, or gives it the server's present certificates. Returns what must happen before it
 /// is in effect.
 pub async fn impose(kubectl: &Kubectl, record: &Record) -> Result<Option<String>> {
     let configuration = configuration(record, &server(kubectl).await?);
-    if exists(kubectl, record)? {
+    if kubectl.all::<Configuration>().exists(&record.object_name())? {
         kubectl.all::<Configuration>().patch(&record.object_name(), &configuration)?;
     } else {
         kubectl.query_create(&configuration).await?;

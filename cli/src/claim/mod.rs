@@ -109,40 +109,43 @@ fn status(moves: &[Record], output: Output) -> Result<()> {
     output.show(&Value::Array(list), || table)
 }
 
-/// Continues the selected moves that were interrupted, and then begins the others, one claim at a time.
+/// Continues the selected moves that have begun, and then begins the others, one claim at a time.
 async fn move_claims(
     kubectl: &Kubectl,
     arguments: &MoveArguments,
     moves: &[Record],
     output: Output,
 ) -> Result<()> {
-    let selected = arguments.selection.moves(moves).into_iter();
-    let (mut moved, interrupted): (Vec<_>, Vec<_>) =
-        selected.partition(|record| record.status.phase == Phase::Moved);
-    for record in &interrupted {
+    let begun = arguments.selection.moves(moves);
+    for record in &begun {
         let claim = record.status.full_name();
         let class = &record.status.to;
         ensure!(
             arguments.to.as_ref().is_none_or(|to| to == class),
-            "claim {claim} is being moved to class {class}; continue without --to, or use --undo"
+            "the move of claim {claim} to class {class} has not ended; see `holdfast claim status`"
         );
         eprintln!("The move of claim {claim} continues at the step {:?}.", record.status.phase);
     }
+    let mut moved = Vec::new();
     if !arguments.confirmation.dry_run {
         // Their pods may be stopped, so they do not wait for the plans of the others.
-        for record in &interrupted {
+        for record in &begun {
+            if record.status.phase == Phase::Moved {
+                // A slower command may have imposed it again.
+                hold::lift(kubectl, record).await?;
+            }
             moved.extend(carry_out(kubectl, record.clone(), output).await?);
         }
     }
 
     let plans = match &arguments.to {
         Some(class) => make_plans(kubectl, arguments, class, moves).await?,
-        None if interrupted.is_empty() && moved.is_empty() => {
+        None if begun.is_empty() => {
             bail!("no such claim is being moved; pass --to CLASS to begin")
         }
         None => Vec::new(),
     };
-    if plans.is_empty() && interrupted.is_empty() {
+    if plans.is_empty() && begun.is_empty() {
         eprintln!("All selected claims are in that class already.");
     }
     let refused = plans.iter().filter(|plan| plan.verdict.is_err()).count();
@@ -206,7 +209,7 @@ async fn begin(kubectl: &Kubectl, plan: &Plan) -> Result<Option<Record>> {
     let mut record = accepted.record.clone();
     let claim = record.status.full_name();
     // The claims before this one may have used up a quota.
-    let admitted = survey::check_admission(kubectl, &record, &plan.claim).await;
+    let admitted = survey::await_admission(kubectl, &record, &plan.claim).await;
     admitted.with_context(|| format!("claim {claim} cannot be moved, and is unchanged"))?;
     record.volume = kubectl.all::<PersistentVolume>().query(record.old_volume()).await?;
     ensure!(

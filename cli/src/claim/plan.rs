@@ -198,6 +198,13 @@ impl Plan {
         if let Some(reason) = self.why_offline() {
             remarks.push(format!("{reason}, so its pods are stopped during the whole copy"));
         }
+        if self.pod_names(false).is_empty() {
+            remarks.push(
+                "has no running pod. If the new class keeps a volume on one node, start the \
+                 application first, so that its node is chosen"
+                    .into(),
+            );
+        }
         let finished = self.pod_names(true);
         if !finished.is_empty() {
             let names = abridged(finished.into_iter());
@@ -252,7 +259,8 @@ pub fn render(plans: &[Plan]) -> String {
     format!(
         "{}\n{remarks}The pods of each claim are deleted once, and their controllers recreate them. \
          Add their own time to stop and start,\nand about {} s for each GiB of files that are \
-         still being changed. Snapshots and backups are not moved.\n",
+         still being changed.\n\
+         Not moved: snapshots, backups and their schedules, NFSv4 ACLs, and `trusted.*` attributes.\n",
         table.render(),
         (1 << 30) / BYTES_PER_SECOND
     )

@@ -97,10 +97,9 @@ impl Record {
         self.write(kubectl, &status.into(), &json!(self.details).to_string().into(), policy)
     }
 
-    /// Ends the move. If the old volume has no claim, its own reclaim policy applies from now on.
-    pub fn erase(&self, kubectl: &Kubectl) -> Result<()> {
-        let policy = self.details.exchange.as_ref().map(|exchange| &*exchange.old_reclaim_policy);
-        self.write(kubectl, &Value::Null, &Value::Null, policy)
+    /// Ends the move, and gives the old volume this reclaim policy.
+    pub fn erase(&self, kubectl: &Kubectl, reclaim_policy: Option<&str>) -> Result<()> {
+        self.write(kubectl, &Value::Null, &Value::Null, reclaim_policy)
     }
 
     fn write(

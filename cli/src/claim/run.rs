@@ -26,7 +26,7 @@ pub struct Run<'k> {
     kubectl: &'k Kubectl,
     /// The last state that was read. It stays after the move has ended.
     pub record: Record,
-    /// The pods that this command has found ready and may have stopped.
+    /// The most pods that this command has found ready before it stopped them.
     ready_before: usize,
     /// When this command first saw a pod stopping.
     stopped_at: Option<Instant>,
@@ -77,8 +77,8 @@ impl<'k> Run<'k> {
         mover.step(&seen).await.map(Some)
     }
 
-    /// Waits until the pods that were stopped have been replaced by ready ones. Returns the pause, if this
-    /// command has seen all of it.
+    /// Waits until the pods that were stopped have been replaced by ready ones, so that the next claim of a
+    /// replicated application can follow. Returns the pause, if this command has seen all of it.
     pub async fn await_pods(&mut self) -> Result<Option<Duration>> {
         let claim = self.record.status.full_name();
         let begun = Instant::now();
@@ -88,7 +88,9 @@ impl<'k> Run<'k> {
             pods.retain(|pod| !has_terminated(pod));
             // A pod may have passed the hold just before that was lifted, and have been stored later.
             hold::open_gates(self.kubectl, &self.record, &pods)?;
-            if pods.iter().filter(|pod| pods::is_ready(pod)).count() >= self.ready_before {
+            // Another command may have stopped them.
+            let expected = if self.stopped_at.is_some() { self.ready_before } else { pods.len() };
+            if pods.iter().filter(|pod| pods::is_ready(pod)).count() >= expected {
                 return Ok(self.stopped_at.map(|stopped_at| stopped_at.elapsed()));
             }
             let awaited = match pods.iter().find(|pod| !pods::is_ready(pod)) {

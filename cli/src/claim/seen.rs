@@ -1,7 +1,7 @@
 //! Reads the objects of a move, from which its next step follows.
 
 use super::record::Record;
-use super::{hold, pods};
+use super::{claims, hold, pods};
 use crate::connection::kubectl::Kubectl;
 use anyhow::Result;
 use health::kubernetes::has_terminated;
@@ -53,6 +53,11 @@ impl Seen {
             meta::uid(*claim) == self.record.details.claim_uid
                 && claim.metadata.deletion_timestamp.is_none()
         })
+    }
+
+    /// Whether the application's claim is bound to `volume`, and is not being deleted.
+    pub fn is_bound_to(&self, volume: &str) -> bool {
+        self.claim.as_ref().is_some_and(|claim| claims::is_bound_to(claim, volume))
     }
 
     /// The pods that may write to the volume, now or later.

@@ -5,7 +5,8 @@
 //!
 //! - The claim leaves the old volume only after a copy that ran wholly while the hold was in effect and no
 //!   pod was running. Whenever that is in doubt, the copying pod is deleted, and its result with it.
-//! - No volume is given up unless the claim is bound to the other one.
+//! - The old volume is given up only while the claim is bound to the new one. A new volume that the
+//!   application may have used is never given up.
 
 use super::copier::{self, State, Task};
 use super::record::Record;
@@ -18,9 +19,12 @@ use health::moves::{ANNOTATION, Phase};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod};
 use resources::meta::{self, annotation};
 use serde_json::json;
+use std::time::{Duration, Instant};
 
 /// After this many interrupted copying pods, one command cancels the move.
 const MAX_INTERRUPTIONS: u32 = 5;
+/// How long a stopped application waits for a copying pod that does not run or answer, as on a node that is down.
+const COPIER_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What follows a step.
 pub enum Next {
@@ -30,19 +34,21 @@ pub enum Next {
     Wait(String),
 }
 
-/// Takes the steps of one move. Its fields only save requests, and may be forgotten at any time.
+/// Takes the steps of one move. Its fields may be forgotten at any time, which only repeats work.
 pub struct Mover<'k> {
     kubectl: &'k Kubectl,
-    /// This command has seen the hold in effect.
+    /// This command has seen the hold in effect, and has watched the pods since.
     is_held: bool,
     /// The UID of the copying pod that was told of the stop.
     told: Option<String>,
     interruptions: u32,
+    /// When the pods were stopped, or the copying pod has last answered since.
+    last_answer: Instant,
 }
 
 impl<'k> Mover<'k> {
     pub fn new(kubectl: &'k Kubectl) -> Self {
-        Self { kubectl, is_held: false, told: None, interruptions: 0 }
+        Self { kubectl, is_held: false, told: None, interruptions: 0, last_answer: Instant::now() }
     }
 
     pub async fn step(&mut self, seen: &Seen) -> Result<Next> {
@@ -62,7 +68,7 @@ impl<'k> Mover<'k> {
                 None => self.enter(&seen.record, Phase::Moved),
             },
             (Phase::Moved, _) => Ok(Next::Continue),
-            (Phase::Finishing, _) => self.finish(&seen.record),
+            (Phase::Finishing, _) => self.finish(seen).await,
             (Phase::Reverting, _) => self.revert(seen).await,
             (Phase::Cancelling, _) => self.cancel(seen).await,
         }
@@ -90,7 +96,9 @@ impl<'k> Mover<'k> {
     fn fail(&self, seen: &Seen, reason: &str) -> Result<Next> {
         let mut record = seen.record.clone();
         record.details.failure = Some(reason.to_owned());
-        self.enter(&record, Phase::Cancelling)
+        // Once the exchange was prepared, another command may have deleted the claim for it.
+        let is_prepared = record.details.exchange.is_some();
+        self.enter(&record, if is_prepared { Phase::Reverting } else { Phase::Cancelling })
     }
 
     async fn copy(&mut self, seen: &Seen, claim: &Claim) -> Result<Next> {
@@ -119,7 +127,7 @@ impl<'k> Mover<'k> {
                     return Ok(Next::Wait(line));
                 }
             }
-            State::Done => {}
+            State::Provisioned => {}
             state => return self.await_copier(seen, pod, state).await,
         }
         match seen.writers().into_iter().find_map(pods::why_irreplaceable) {
@@ -128,7 +136,7 @@ impl<'k> Mover<'k> {
         }
     }
 
-    /// Handles a copying pod that is neither running nor done.
+    /// Handles a copying pod in a state that is of no use to the present phase.
     async fn await_copier(&mut self, seen: &Seen, pod: &Pod, state: State) -> Result<Next> {
         match state {
             State::Failed(reason) => self.fail(seen, &reason),
@@ -140,8 +148,11 @@ impl<'k> Mover<'k> {
                 self.interruptions += 1;
                 Ok(Next::Wait(format!("starting again, because the copying pod ended ({reason})")))
             }
-            State::Deleting => Ok(Next::Wait(pods::stopping(pod))),
-            State::Starting | State::Running | State::Done => {
+            State::Provisioned | State::Done | State::Deleting => {
+                pods::delete(self.kubectl, pod)?;
+                Ok(Next::Wait(pods::stopping(pod)))
+            }
+            State::Starting | State::Running => {
                 let unbound = seen.temporary.as_ref().filter(|claim| volume_name(claim).is_empty());
                 if let Some(claim) = unbound
                     && let Some(warning) = pods::last_warning(self.kubectl, claim).await
@@ -154,13 +165,12 @@ impl<'k> Mover<'k> {
     }
 
     async fn stop(&mut self, seen: &Seen) -> Result<Next> {
-        // Whatever such a pod has done, it did so before the application stopped.
-        if let Some(pod) = seen.copier.as_ref().filter(|pod| State::of(pod) == State::Done) {
-            pods::delete(self.kubectl, pod)?;
-        }
         match self.hold_and_stop(seen).await? {
             Some(next) => Ok(next),
-            None => self.enter(&seen.record, Phase::Completing),
+            None => {
+                self.last_answer = Instant::now();
+                self.enter(&seen.record, Phase::Completing)
+            }
         }
     }
 
@@ -176,8 +186,11 @@ impl<'k> Mover<'k> {
     }
 
     async fn complete(&mut self, seen: &Seen, claim: &Claim) -> Result<Next> {
-        if !seen.writers().is_empty() {
-            return self.stop_again(seen);
+        if !self.is_application_stopped(seen) {
+            return self.stop_again(seen).await;
+        }
+        if self.last_answer.elapsed() > COPIER_TIMEOUT {
+            return self.fail(seen, &format!("the copying pod has not run for {COPIER_TIMEOUT:?}"));
         }
         if seen.temporary.as_ref().is_none_or(|claim| claim.metadata.deletion_timestamp.is_some()) {
             return self.fail(seen, "the temporary claim was deleted");
@@ -192,7 +205,11 @@ impl<'k> Mover<'k> {
                 self.told.clone_from(&pod.metadata.uid);
                 Ok(Next::Wait("copying the rest".into()))
             }
-            State::Running => Ok(Next::Wait(copier::last_line(self.kubectl, pod).await?)),
+            State::Running => {
+                let line = copier::last_line(self.kubectl, pod).await?;
+                self.last_answer = Instant::now();
+                Ok(Next::Wait(line))
+            }
             State::Done => {
                 let (exchange, last_line) = tokio::join!(
                     exchange::prepare(self.kubectl, seen, claim),
@@ -207,18 +224,28 @@ impl<'k> Mover<'k> {
         }
     }
 
+    /// Whether no pod can have run since the pods were stopped. While no command watches, anybody who may edit
+    /// a pod can remove its gate, and delete it again later.
+    fn is_application_stopped(&self, seen: &Seen) -> bool {
+        self.is_held && seen.writers().is_empty()
+    }
+
     /// Discards the copying pod, because the application may have written since that was told of the stop.
-    fn stop_again(&mut self, seen: &Seen) -> Result<Next> {
+    async fn stop_again(&mut self, seen: &Seen) -> Result<Next> {
         if let Some(pod) = &seen.copier {
             pods::delete(self.kubectl, pod)?;
         }
         self.is_held = false;
-        self.enter(&seen.record, Phase::Stopping)
+        seen.record.save(self.kubectl, Phase::Stopping)?;
+        // Another command may go on at once, and this one must not find itself here again.
+        self.is_held = hold::impose(self.kubectl, &seen.record).await?.is_none();
+        Ok(Next::Continue)
     }
 
     async fn exchange(&mut self, seen: &Seen) -> Result<Next> {
-        if seen.original().is_some() && !self.is_copy_current(seen)? {
-            return self.stop_again(seen);
+        let is_copied = seen.copier.as_ref().is_some_and(|pod| State::of(pod) == State::Done);
+        if seen.original().is_some() && !(is_copied && self.is_application_stopped(seen)) {
+            return self.stop_again(seen).await;
         }
         match exchange::bind(self.kubectl, seen, &claims::on_new_volume(&seen.record)?).await? {
             Some(awaited) => Ok(Next::Wait(awaited)),
@@ -226,23 +253,24 @@ impl<'k> Mover<'k> {
         }
     }
 
-    /// After an interruption, an administrator may have removed the hold or a gate, to get the pods back.
-    fn is_copy_current(&self, seen: &Seen) -> Result<bool> {
-        Ok(seen.copier.as_ref().is_some_and(|pod| State::of(pod) == State::Done)
-            && seen.writers().is_empty()
-            && hold::exists(self.kubectl, &seen.record)?)
-    }
-
-    fn finish(&self, record: &Record) -> Result<Next> {
-        let new = record.exchange()?;
-        exchange::set_reclaim_policy(self.kubectl, &new.new_volume, &new.new_reclaim_policy)?;
-        record.erase(self.kubectl)?;
+    async fn finish(&self, seen: &Seen) -> Result<Next> {
+        // A slower command may have imposed it again.
+        if let Some(awaited) = hold::lift(self.kubectl, &seen.record).await? {
+            return Ok(Next::Wait(awaited));
+        }
+        let volumes = seen.record.exchange()?;
+        let mut old_policy = None;
+        if seen.is_bound_to(&volumes.new_volume) {
+            let new_policy = &volumes.new_reclaim_policy;
+            exchange::set_reclaim_policy(self.kubectl, &volumes.new_volume, new_policy)?;
+            old_policy = Some(&*volumes.old_reclaim_policy);
+        }
+        seen.record.erase(self.kubectl, old_policy)?;
         Ok(Next::Continue)
     }
 
     async fn revert(&mut self, seen: &Seen) -> Result<Next> {
-        let old_volume = seen.record.old_volume();
-        if !seen.claim.as_ref().is_some_and(|claim| claims::is_bound_to(claim, old_volume))
+        if !seen.is_bound_to(seen.record.old_volume())
             && let Some(next) = self.hold_and_stop(seen).await?
         {
             return Ok(next);
@@ -262,10 +290,12 @@ impl<'k> Mover<'k> {
         if let Some(awaited) = hold::lift(self.kubectl, record).await? {
             return Ok(Next::Wait(awaited));
         }
+        exchange::set_aside_new_volume(self.kubectl, record)?;
         let claims = self.kubectl.namespaced::<Claim>(&record.status.namespace);
         claims.start_deletion(&record.object_name())?;
-        exchange::abandon_new_volume(self.kubectl, record)?;
-        record.erase(self.kubectl)?;
+        let volumes =
+            record.details.exchange.as_ref().filter(|_| seen.is_bound_to(record.old_volume()));
+        record.erase(self.kubectl, volumes.map(|volumes| &*volumes.old_reclaim_policy))?;
         Ok(Next::Continue)
     }
 }

@@ -5,7 +5,7 @@ use super::copier::{self, State, Task};
 use super::record::Record;
 use super::{claims, pods};
 use crate::connection::kubectl::Kubectl;
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -18,6 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(180);
 /// After this time, Kubernetes ends the Job, and then removes it.
 const DEADLINE_SECONDS: i64 = 1800;
 const KEEP_SECONDS: i32 = 60;
+const QUOTA_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
 
@@ -39,7 +40,10 @@ pub async fn check_admission(kubectl: &Kubectl, record: &Record, claim: &Claim) 
     let temporary = claims::temporary(record, claim);
     let pod = copier::pod(record, claim, Task::Copy, None);
     let tried = tokio::try_join!(kubectl.query_dry_run(&temporary), kubectl.query_dry_run(&pod));
-    let Err(error) = tried else { return Ok(()) };
+    let Err(error) = tried else {
+        return check_recreation(kubectl, &claims::in_new_class(record, claims::manifest(claim)))
+            .await;
+    };
     let error = format!("{error:#}");
     let reason = error.split_once("is forbidden: ").map_or(&*error, |(_, reason)| reason);
     let namespace = &record.status.namespace;
@@ -56,6 +60,36 @@ pub async fn check_admission(kubectl: &Kubectl, record: &Record, claim: &Claim) 
     bail!("the cluster refuses the temporary claim or the copying pod: {reason}")
 }
 
+/// Tries to create the application's `claim` again as a dry run, while its predecessor still exists.
+///
+/// # Errors
+/// If it would be refused after that was deleted.
+pub async fn check_recreation(kubectl: &Kubectl, claim: &Claim) -> Result<()> {
+    let Err(error) = kubectl.query_dry_run(claim).await else { return Ok(()) };
+    let error = format!("{error:#}");
+    // The predecessor frees its share of a quota, unless that is for its class only.
+    let is_freed =
+        error.contains("exceeded quota") && !error.contains(".storageclass.storage.k8s.io/");
+    // The name is checked last.
+    ensure!(
+        is_freed || error.contains("already exists"),
+        "the cluster would refuse to create claim {} again; allow that first ({error})",
+        meta::full_name(claim)
+    );
+    Ok(())
+}
+
+/// Like [`check_admission`], but first gives a quota the time to notice the objects that were just deleted.
+pub async fn await_admission(kubectl: &Kubectl, record: &Record, claim: &Claim) -> Result<()> {
+    let begun = Instant::now();
+    loop {
+        match check_admission(kubectl, record, claim).await {
+            Err(_) if begun.elapsed() < QUOTA_TIMEOUT => tokio::time::sleep(POLL_INTERVAL).await,
+            checked => return checked,
+        }
+    }
+}
+
 /// Runs a Job that reads `claim` on `node`, or on any node that can mount it.
 pub async fn measure(
     kubectl: &Kubectl,
@@ -64,7 +98,8 @@ pub async fn measure(
     node: Option<&str>,
 ) -> Result<Contents> {
     let Pod { metadata, spec, .. } = copier::pod(record, claim, Task::Measure, node);
-    let labelled = ObjectMeta { labels: metadata.labels.clone(), ..Default::default() };
+    let ObjectMeta { labels, annotations, .. } = metadata.clone();
+    let labelled = ObjectMeta { labels, annotations, ..Default::default() };
     let spec = JobSpec {
         template: PodTemplateSpec { metadata: Some(labelled), spec },
         backoff_limit: Some(0),

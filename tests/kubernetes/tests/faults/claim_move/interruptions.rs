@@ -69,7 +69,7 @@ fn postgres_moves_in_although_the_command_is_killed_after_every_change() {
         if let Err(error) = reconcile(&cluster, &namespace) {
             was_claim_protected |= error.to_string().contains("is exchanging the volume");
         }
-        if steps.last().is_some_and(|last| last == step) {
+        if steps.iter().any(|known| known == step) {
             return;
         }
         steps.push(step.to_owned());
@@ -92,8 +92,8 @@ fn postgres_moves_in_although_the_command_is_killed_after_every_change() {
 
 #[test]
 #[ignore = "only in `make prove`"]
-fn postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost() {
-    let name = "postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost";
+fn postgres_moves_out_although_the_copying_pod_its_node_and_a_gate_are_lost() {
+    let name = "postgres_moves_out_although_the_copying_pod_its_node_and_a_gate_are_lost";
     let Some(cluster) = Fixture::with_fault(name, "in") else { return };
     let _new = LocalVolume::new(&cluster, "e2e-move-out", "1Gi", "ReadWriteOnce");
     let namespace = Namespace::new(&cluster, "holdfast-e2e-out").unwrap();
@@ -103,7 +103,7 @@ fn postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost() 
     let old_volume = postgres.volume(0).unwrap();
 
     let mut faults = vec![
-        ("Exchanging", Fault::HoldRemoved),
+        ("Exchanging", Fault::GateRemoved),
         ("Completing", Fault::NodeCrashed),
         ("Stopping", Fault::CopierDeleted),
     ];
@@ -124,8 +124,6 @@ fn postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost() 
     assert_eq!(postgres.volume(0).unwrap(), old_volume);
     assert_eq!(postgres.sql(0, "select to_regclass('since_the_move')").unwrap(), "");
     assert_eq!(postgres.sql(0, "select count(*) > 0 from ledger").unwrap(), "t");
-    let abandoned = cluster.get(&["pv", "e2e-move-out"]).unwrap();
-    assert_eq!(abandoned["spec"]["persistentVolumeReclaimPolicy"], "Retain");
     cluster.kubectl(&["delete", "pv", "e2e-move-out"]).unwrap();
     assert_no_trace(&cluster);
     cluster.wait_healthy(TIMEOUT).unwrap();
@@ -134,8 +132,8 @@ fn postgres_moves_out_although_the_copying_pod_its_node_and_the_hold_are_lost() 
 enum Fault {
     CopierDeleted,
     NodeCrashed,
-    /// An administrator gets the application back by hand, and that commits more rows to the old volume.
-    HoldRemoved,
+    /// A user gets the application back for a while, and that commits more rows to the old volume.
+    GateRemoved,
 }
 
 impl Fault {
@@ -149,13 +147,14 @@ impl Fault {
                 cluster.fault("crash", NODE).unwrap();
                 cluster.fault("boot", NODE).unwrap();
             }
-            Self::HoldRemoved => {
-                let all =
-                    cluster.kubectl(&["get", "mutatingwebhookconfigurations", "-oname"]).unwrap();
-                let hold = all.lines().find(|name| name.contains("holdfast-move-")).unwrap();
-                cluster.kubectl(&["delete", hold]).unwrap();
-                namespace.delete_pod("pg-0").unwrap();
+            Self::GateRemoved => {
+                let ungate = r#"--patch={"spec": {"schedulingGates": []}}"#;
+                cluster
+                    .kubectl(&["patch", "pod/pg-0", "-n", &namespace.name, "--type=merge", ungate])
+                    .unwrap();
                 ledger.after(now(), TIMEOUT).unwrap();
+                // Its successor is held again, so nothing shows that it has run.
+                namespace.delete_pod("pg-0").unwrap();
             }
         }
     }

@@ -31,7 +31,12 @@ fn pause_beside_a_copy_by_hand() {
         set.exec(0, &["bash", "-c", "echo \"$0\" >/data/change", change]).unwrap();
         try_move(&cluster, &namespace, &format!("--to {HOLDFAST}")).unwrap();
         pauses.push((what, pause(set)));
+        let claim = cluster.get(&["pvc", "data-files-0", "-n", &namespace.name]).unwrap();
         try_move(&cluster, &namespace, "--undo").unwrap();
+        let delete = r#"--patch={"spec": {"persistentVolumeReclaimPolicy": "Delete"}}"#;
+        cluster
+            .kubectl(&["patch", "pv", claim["spec"]["volumeName"].as_str().unwrap(), delete])
+            .unwrap();
     }
 
     let job = include_str!("by-hand.yaml").replace("debian:stable-slim", &cluster.postgres);

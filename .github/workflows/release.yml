@@ -56,7 +56,7 @@ jobs:
         with:
           subject-checksums: SHA256SUMS
       - run: cp "${{ steps.files.outputs.bundle-path }}" "holdfast-${GITHUB_REF_NAME#v}.sigstore.json"
-      - name: Push one image for both architectures
+      - name: Push each image for both architectures
         id: image
         run: |
           # Both buildah and the next step read Docker's credentials.
@@ -64,6 +64,9 @@ jobs:
           buildah manifest create all
           for archive in *-image-*.tar; do buildah manifest add all "oci-archive:$archive"; done
           buildah manifest push --all --digestfile digest all "docker://${IMAGE,,}:${GITHUB_REF_NAME#v}"
+          buildah manifest create toolbox
+          for archive in *-toolbox-*.tar; do buildah manifest add toolbox "oci-archive:$archive"; done
+          buildah manifest push --all toolbox "docker://${IMAGE,,}-toolbox:${GITHUB_REF_NAME#v}"
           echo "name=${IMAGE,,}" >>"$GITHUB_OUTPUT"
           echo "digest=$(cat digest)" >>"$GITHUB_OUTPUT"
       - name: Sign the provenance of the image

@@ -83,6 +83,12 @@ impl MoveStatus {
     }
 }
 
+/// Whether `volume` is the old one of a move that was neither finished nor undone.
+#[must_use]
+pub fn is_being_left(volume: &PersistentVolume) -> bool {
+    annotation(volume, ANNOTATION).is_some()
+}
+
 /// The moves that are running or were interrupted. The claims are not read, because their owners can write them.
 pub(crate) fn findings(kubernetes: &Kubernetes) -> impl Iterator<Item = Finding> {
     kubernetes.all::<PersistentVolume>().filter_map(|volume| {

@@ -205,6 +205,12 @@ impl Cluster<'_> {
             "these pods still use Holdfast volumes: {}. Delete them, or scale their controllers to 0",
             users.join(", ")
         );
+        let volumes = self.kubectl.all::<PersistentVolume>().list()?;
+        ensure!(
+            !volumes.iter().any(health::moves::is_being_left),
+            "claims are being moved, and that needs Holdfast's webhook. Finish or undo each move \
+             that `holdfast claim status` lists"
+        );
         Ok(())
     }
 

@@ -6,6 +6,7 @@ mod gitops;
 mod reconciler;
 mod selinux;
 mod shared;
+mod shared_move;
 mod small;
 mod support;
 mod unusual;

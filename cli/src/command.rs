@@ -54,11 +54,14 @@ enum Command {
     ///
     /// The archive contains names and addresses, but no volume data, keys or Secrets.
     Support(support::SupportArguments),
-    /// Measure the speed of a volume and compare it with its node's disk.
+    /// Compare the speed of a volume with its node's disk, or that of several StorageClasses.
     ///
     /// The volume itself is neither read nor written. The benchmark uses temporary volumes with
     /// replicas on the same nodes, without I/O limits or encryption. Other volumes on those nodes
     /// slow down while it runs, and their I/O affects the results.
+    ///
+    /// With --classes, pgbench and fio run on a temporary claim of each class. That works with any
+    /// driver, and also where Holdfast is not installed.
     Bench(bench::BenchArguments),
     /// Show or recover the cluster, or set one up without Kubernetes.
     #[command(subcommand)]

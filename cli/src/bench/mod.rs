@@ -2,7 +2,10 @@
 //!
 //! That program is separate because it needs io_uring and a node's block devices. It needs only the
 //! node's own permissions, so the user's key stays in this process.
+//!
+//! `holdfast bench --classes` shares only the command's name and `--rounds`, and is in `classes`.
 
+mod classes;
 pub mod scratch;
 
 use crate::connection::hedge::EXEC_TIMEOUT;
@@ -10,6 +13,7 @@ use crate::connection::own_pods;
 use crate::connection::target::TargetOptions;
 use crate::terminal::output::{Output, parse_nonzero_size};
 use anyhow::{Context as _, Result, ensure};
+use clap::builder::ArgPredicate;
 use client::api::CreateVolumeRequest;
 use scratch::Sweeper;
 use std::path::PathBuf;
@@ -19,9 +23,12 @@ use uuid::Uuid;
 const PROGRAM: &str = "holdfast-bench";
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_arg("rounds", more_rounds_for_classes))]
+#[command(mut_arg("classes", |classes| classes.conflicts_with_all(["size", "milliseconds", "disk"])))]
 pub(crate) struct BenchArguments {
     /// Volume id, name or claim.
-    volume: String,
+    #[arg(required_unless_present = "classes", conflicts_with_all = classes::OPTIONS)]
+    volume: Option<String>,
     /// Size of each temporary volume.
     #[arg(long, value_parser = parse_nonzero_size, default_value = "512Mi")]
     size: u64,
@@ -30,6 +37,15 @@ pub(crate) struct BenchArguments {
     /// Run as the cleanup process of the run with this id.
     #[arg(long, hide = true, env = scratch::SWEEP_VARIABLE)]
     sweep: Option<Uuid>,
+    #[command(flatten)]
+    classes: classes::ClassOptions,
+}
+
+fn more_rounds_for_classes(rounds: clap::Arg) -> clap::Arg {
+    rounds
+        .default_value_if("classes", ArgPredicate::IsPresent, "5")
+        .hide_default_value(true)
+        .help("Number of times to repeat each measurement [default: 3, or 5 with --classes]")
 }
 
 /// The options of both `holdfast bench` and `holdfast-bench`.
@@ -70,12 +86,16 @@ pub(crate) async fn bench(
         scratch::sweep(options, run).await?;
         return Ok(ExitCode::SUCCESS);
     }
+    let Some(name) = &arguments.volume else {
+        let rounds = arguments.measurement.rounds;
+        return classes::compare(options, &arguments.classes, rounds, output).await;
+    };
     let target = options.connect().await?;
     let cluster = target.client();
-    let volume = cluster.find_volume(&arguments.volume).await?;
+    let volume = cluster.find_volume(name).await?;
     let in_sync = volume.replicas.iter().filter(|replica| replica.in_sync);
     let mut replicas: Vec<u64> = in_sync.map(|replica| replica.node).collect();
-    ensure!(!replicas.is_empty(), "no replica is in sync; run `holdfast why {}`", arguments.volume);
+    ensure!(!replicas.is_empty(), "no replica is in sync; run `holdfast why {name}`");
     let usual = if volume.attached_node == 0 { replicas[0] } else { volume.attached_node };
     let node = target.node(usual).await?.get_node().await?;
     replicas.sort_by_key(|replica| *replica != node.node);

@@ -80,6 +80,12 @@ impl Kubectl {
         decode(&self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await?)
     }
 
+    /// Returns `object` as the API server would store it, and creates nothing.
+    pub async fn query_dry_run<K: Serialize + DeserializeOwned>(&self, object: &K) -> Result<K> {
+        let create = ["create", "--dry-run=server", "--validate=false", "-o", "json", "-f", "-"];
+        decode(&self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await?)
+    }
+
     /// Creates `object`, or updates the one of its name.
     pub fn apply(&self, object: &impl Serialize) -> Result<()> {
         self.run_with(&["apply", "-f", "-"], &encode(object)?).map(drop)

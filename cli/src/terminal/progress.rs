@@ -40,19 +40,10 @@ impl Progress {
     /// state remains, and how to resume) and exits. The work must be safe to interrupt at any
     /// point.
     pub fn begin(title: &str, unit: Unit, on_interrupt: &'static str) -> Self {
-        let template = match unit {
-            Unit::Bytes => {
-                "{spinner} {prefix} {wide_bar} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left {msg}"
-            }
-            Unit::Steps => "{spinner} {prefix} {bar:20} {pos}/{len} {elapsed} {wide_msg}",
-        };
-        let style = ProgressStyle::with_template(template).expect("the templates are constants");
-        let bar = ProgressBar::no_length().with_style(style).with_prefix(title.to_owned());
-        bar.enable_steady_tick(POLL_INTERVAL);
-        let concluding = Arc::new(Mutex::new(()));
+        let progress = Self::without_interrupt(title, unit);
         if let Ok(mut interrupt) = signal(SignalKind::interrupt()) {
-            let bar = bar.clone();
-            let concluding = Arc::clone(&concluding);
+            let bar = progress.bar.clone();
+            let concluding = Arc::clone(&progress.concluding);
             tokio::spawn(async move {
                 interrupt.recv().await;
                 let _concluded = concluding.lock();
@@ -63,7 +54,21 @@ impl Progress {
                 std::process::exit(INTERRUPTED);
             });
         }
-        Self { bar, printed: Cell::new(None), concluding }
+        progress
+    }
+
+    /// Starts showing progress, for a command that handles Ctrl-C itself.
+    pub(crate) fn without_interrupt(title: &str, unit: Unit) -> Self {
+        let template = match unit {
+            Unit::Bytes => {
+                "{spinner} {prefix} {wide_bar} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left {msg}"
+            }
+            Unit::Steps => "{spinner} {prefix} {bar:20} {pos}/{len} {elapsed} {wide_msg}",
+        };
+        let style = ProgressStyle::with_template(template).expect("the templates are constants");
+        let bar = ProgressBar::no_length().with_style(style).with_prefix(title.to_owned());
+        bar.enable_steady_tick(POLL_INTERVAL);
+        Self { bar, printed: Cell::new(None), concluding: Arc::default() }
     }
 
     /// Reports that `done` of `all` steps are complete, and that the next one is `what`.

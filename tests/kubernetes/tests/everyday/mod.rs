@@ -2,6 +2,7 @@
 
 mod actors;
 mod backup;
+mod compare;
 mod encrypted;
 mod lifecycle;
 mod migration;

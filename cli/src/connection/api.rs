@@ -81,12 +81,6 @@ impl Kubectl {
         decode(&self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await?)
     }
 
-    /// Fails if the API server would not create `object`. Nothing is stored.
-    pub async fn query_dry_run(&self, object: &impl Serialize) -> Result<()> {
-        let create = ["create", "--validate=false", "--dry-run=server", "-f", "-"];
-        self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await.map(drop)
-    }
-
     /// Starts the deletion of `object`, and fails if that has changed since it was read.
     pub fn delete_unchanged<K: ApiType>(&self, object: &K) -> Result<()> {
         let ObjectMeta { namespace, name, uid, resource_version, .. } = object.meta().clone();
@@ -95,6 +89,12 @@ impl Kubectl {
         let preconditions = Some(Preconditions { uid, resource_version });
         let options = DeleteOptions { preconditions, ..Default::default() };
         self.run_with(&["delete", "--raw", &path, "-f", "-"], &encode(&options)?).map(drop)
+    }
+
+    /// Returns `object` as the API server would store it, and creates nothing.
+    pub async fn query_dry_run<K: Serialize + DeserializeOwned>(&self, object: &K) -> Result<K> {
+        let create = ["create", "--dry-run=server", "--validate=false", "-o", "json", "-f", "-"];
+        decode(&self.query_with(&create, &encode(object)?, QUERY_TIMEOUT).await?)
     }
 
     /// Creates `object`, or updates the one of its name.

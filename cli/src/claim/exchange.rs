@@ -4,6 +4,7 @@
 //! No volume may lose its claim before its reclaim policy is `Retain`. For the old volume, the record
 //! ensures that.
 
+use super::patch::{Metadata, Patch};
 use super::record::{Exchange, RETAIN, Record};
 use super::seen::Seen;
 use super::{claims, pods};
@@ -14,7 +15,6 @@ use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim as Claim, PersistentVolumeSpec,
 };
 use resources::meta;
-use serde_json::json;
 
 /// Describes the exchange of the volumes of `original` and of the temporary claim.
 pub async fn prepare(kubectl: &Kubectl, seen: &Seen, original: &Claim) -> Result<Exchange> {
@@ -26,7 +26,7 @@ pub async fn prepare(kubectl: &Kubectl, seen: &Seen, original: &Claim) -> Result
     let temporary = seen.temporary.as_ref().context("the temporary claim has disappeared")?;
     let new = kubectl.all::<PersistentVolume>().query(volume_name(temporary)).await?;
     let new_claim_ref = claim_ref(&new).cloned().unwrap_or_default();
-    // A tenant can create a claim that names anybody's volume.
+    // A tenant can create a claim that names another tenant's volume.
     ensure!(
         new_claim_ref.uid == temporary.metadata.uid,
         "volume {} does not belong to claim {}; undo the move",
@@ -110,15 +110,21 @@ async fn reserve(kubectl: &Kubectl, claim: &Claim) -> Result<Option<String>> {
             meta::name(&volume)
         )));
     }
-    let patch = json!({
-        "metadata": {"resourceVersion": volume.metadata.resource_version},
-        "spec": {"claimRef": {
-            "namespace": meta::namespace(claim),
-            "name": meta::name(claim),
-            "uid": null,
-            "resourceVersion": null,
-        }},
-    });
+    // Without a UID, the reference stands for any claim of that name.
+    let any_claim = ObjectReference {
+        namespace: claim.metadata.namespace.clone(),
+        name: claim.metadata.name.clone(),
+        uid: Some(String::new()),
+        resource_version: Some(String::new()),
+        ..Default::default()
+    };
+    let patch = Patch {
+        metadata: Metadata {
+            resource_version: volume.metadata.resource_version,
+            ..Default::default()
+        },
+        spec: Some(PersistentVolumeSpec { claim_ref: Some(any_claim), ..Default::default() }),
+    };
     kubectl.all::<PersistentVolume>().patch(volume_name(claim), &patch)?;
     Ok(None)
 }

@@ -4,6 +4,7 @@
 //! It is a webhook configuration that selects only this claim and its pods, and that `holdfast-web` serves.
 //! If that does not answer, they are refused. A pod therefore never slips through.
 
+use super::patch::{Metadata, Patch};
 use super::record::Record;
 use super::{copier, pods};
 use crate::connection::kubectl::Kubectl;
@@ -13,10 +14,10 @@ use k8s_openapi::api::admissionregistration::v1::{
     MatchCondition, MutatingWebhook, MutatingWebhookConfiguration as Configuration,
     RuleWithOperations, WebhookClientConfig,
 };
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, PodSchedulingGate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use resources::meta;
-use serde_json::json;
+use serde::Serialize;
 
 /// The chart's configuration, which says how the API server reaches `holdfast-web`.
 const INSTALLED: &str = "holdfast-placement";
@@ -62,13 +63,21 @@ pub async fn lift(kubectl: &Kubectl, record: &Record) -> Result<Option<String>> 
     Ok(None)
 }
 
+/// A part of a pod's spec. A patch with the whole type would also empty the containers.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Gates {
+    scheduling_gates: Vec<PodSchedulingGate>,
+}
+
 /// Removes the move's gate from those of `pods` that have it.
 pub fn open_gates(kubectl: &Kubectl, record: &Record, pods: &[Pod]) -> Result<()> {
     let gate = gate(record);
     for pod in pods.iter().filter(|pod| pods::has_gate(pod, &gate)) {
-        let others = Vec::from_iter(pods::gates(pod).iter().filter(|own| own.name != gate));
+        let mut scheduling_gates = pods::gates(pod).to_vec();
+        scheduling_gates.retain(|own| own.name != gate);
         // Kubernetes refuses to add a gate, so this cannot bring back one that was just removed.
-        let patch = json!({"spec": {"schedulingGates": others}});
+        let patch = Patch { metadata: Metadata::default(), spec: Some(Gates { scheduling_gates }) };
         kubectl.namespaced::<Pod>(meta::namespace(pod)).patch(meta::name(pod), &patch)?;
     }
     Ok(())

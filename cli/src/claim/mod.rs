@@ -10,6 +10,7 @@ mod ending;
 mod exchange;
 mod hold;
 mod manifests;
+mod patch;
 mod plan;
 mod pods;
 mod record;

@@ -4,14 +4,17 @@
 //! can write it. Each change is a compare-and-set, so two commands cannot take different paths.
 
 use super::copier::PodSettings;
+use super::patch::{Metadata, Patch};
 use crate::connection::kubectl::Kubectl;
 use anyhow::{Context as _, Result};
 use health::moves::{ANNOTATION, MoveStatus, Phase};
-use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
+use k8s_openapi::api::core::v1::{
+    ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use resources::meta::{self, annotation};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// It has the claim's own annotations, so its prefix is not one that support archives keep.
 const DETAILS_ANNOTATION: &str = "move.holdfast.dev/details";
@@ -94,29 +97,30 @@ impl Record {
     pub fn save(&self, kubectl: &Kubectl, phase: Phase) -> Result<()> {
         let status = json!(MoveStatus { phase, ..self.status.clone() }).to_string();
         let policy = self.details.exchange.as_ref().map(|_| RETAIN);
-        self.write(kubectl, &status.into(), &json!(self.details).to_string().into(), policy)
+        self.write(kubectl, Some(status), Some(json!(self.details).to_string()), policy)
     }
 
     /// Ends the move, and gives the old volume this reclaim policy.
     pub fn erase(&self, kubectl: &Kubectl, reclaim_policy: Option<&str>) -> Result<()> {
-        self.write(kubectl, &Value::Null, &Value::Null, reclaim_policy)
+        self.write(kubectl, None, None, reclaim_policy)
     }
 
     fn write(
         &self,
         kubectl: &Kubectl,
-        status: &Value,
-        details: &Value,
+        status: Option<String>,
+        details: Option<String>,
         reclaim_policy: Option<&str>,
     ) -> Result<()> {
-        let mut patch = json!({"metadata": {
-            "resourceVersion": self.volume.metadata.resource_version,
-            "annotations": {ANNOTATION: status, DETAILS_ANNOTATION: details},
-        }});
-        if let Some(policy) = reclaim_policy {
-            patch["spec"] = json!({"persistentVolumeReclaimPolicy": policy});
-        }
-        kubectl.all::<PersistentVolume>().patch(self.old_volume(), &patch)
+        let metadata = Metadata {
+            resource_version: self.volume.metadata.resource_version.clone(),
+            annotations: [(ANNOTATION, status), (DETAILS_ANNOTATION, details)].into(),
+        };
+        let spec = Some(PersistentVolumeSpec {
+            persistent_volume_reclaim_policy: reclaim_policy.map(str::to_owned),
+            ..Default::default()
+        });
+        kubectl.all::<PersistentVolume>().patch(self.old_volume(), &Patch { metadata, spec })
     }
 
     pub fn old_volume(&self) -> &str {

@@ -9,6 +9,7 @@
 //!   application may have used is never given up.
 
 use super::copier::{self, State, Task};
+use super::patch::{Metadata, Patch};
 use super::record::Record;
 use super::seen::Seen;
 use super::{claims, exchange, hold, pods};
@@ -18,7 +19,6 @@ use health::kubernetes::{node_name, volume_name};
 use health::moves::{ANNOTATION, Phase};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod};
 use resources::meta::{self, annotation};
-use serde_json::json;
 use std::time::{Duration, Instant};
 
 /// After this many interrupted copying pods, one command cancels the move.
@@ -81,7 +81,9 @@ impl<'k> Mover<'k> {
         if annotation(claim, ANNOTATION) == notice.as_deref() {
             return Ok(false);
         }
-        let patch = json!({"metadata": {"annotations": {ANNOTATION: notice}}});
+        let metadata =
+            Metadata { annotations: [(ANNOTATION, notice)].into(), ..Default::default() };
+        let patch = Patch::<()> { metadata, spec: None };
         self.kubectl
             .namespaced::<Claim>(meta::namespace(claim))
             .patch(meta::name(claim), &patch)?;
@@ -224,8 +226,8 @@ impl<'k> Mover<'k> {
         }
     }
 
-    /// Whether no pod can have run since the pods were stopped. While no command watches, anybody who may edit
-    /// a pod can remove its gate, and delete it again later.
+    /// Whether no pod can have run since the pods were stopped. While no command watches, a user can remove a
+    /// pod's gate, and delete that pod again later.
     fn is_application_stopped(&self, seen: &Seen) -> bool {
         self.is_held && seen.writers().is_empty()
     }

@@ -23,6 +23,13 @@ pub fn access_modes(claim: &Claim) -> &[String] {
     claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default()
 }
 
+/// The size of the claim's volume in bytes, which may exceed the request; 0 if it is not known.
+pub fn capacity(claim: &Claim) -> u64 {
+    let quantity =
+        claim.status.as_ref().and_then(|status| status.capacity.as_ref()?.get("storage"));
+    quantity.and_then(|quantity| types::parse_size(&quantity.0).ok()).unwrap_or(0)
+}
+
 /// Whether the copying pod cannot mount the claim beside the application.
 pub fn is_exclusive(claim: &Claim) -> bool {
     access_modes(claim).iter().any(|mode| mode == "ReadWriteOncePod")

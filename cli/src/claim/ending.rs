@@ -32,7 +32,7 @@ impl Ending {
         confirmation: Confirmation,
         output: Output,
     ) -> Result<()> {
-        ensure!(!moves.is_empty(), "no such claim is being moved; see `holdfast claim status`");
+        ensure!(!moves.is_empty(), "no selected claim is being moved; see `holdfast claim status`");
         let mut decided = Vec::new();
         for known in &moves {
             let seen = Seen::read(kubectl, known).await?.context("the move has just ended")?;
@@ -102,7 +102,7 @@ impl Ending {
 /// What becomes of a volume that is given up.
 fn fate(volume: &str, reclaim_policy: &str) -> String {
     if reclaim_policy == RETAIN {
-        format!("volume {volume} is left to you, because its reclaim policy is Retain")
+        format!("volume {volume} is kept by its reclaim policy; delete it and its data by hand")
     } else {
         format!("volume {volume} is deleted")
     }
@@ -122,7 +122,7 @@ pub fn report(record: &Record, output: Output) -> Result<()> {
             "volume {new_volume} is retained. If the application works, have it deleted with:\n  \
              kubectl patch pv {new_volume} -p '{{\"spec\": {{\"persistentVolumeReclaimPolicy\": \"Delete\"}}}}'"
         ),
-        None => "the reclaim policy of the copy's volume decides whether that is deleted".into(),
+        None => "the temporary claim is deleted".into(),
     };
     output.line(&format!("Claim {claim} is in class {class}; {other}"))
 }

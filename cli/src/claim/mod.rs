@@ -142,7 +142,7 @@ async fn move_claims(
     let plans = match &arguments.to {
         Some(class) => make_plans(kubectl, arguments, class, moves).await?,
         None if begun.is_empty() => {
-            bail!("no such claim is being moved; pass --to CLASS to begin")
+            bail!("no selected claim is being moved; pass --to CLASS to begin")
         }
         None => Vec::new(),
     };

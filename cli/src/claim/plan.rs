@@ -191,10 +191,18 @@ impl Plan {
     }
 
     fn remarks(&self) -> Vec<String> {
-        if let Err(reason) = &self.verdict {
-            return vec![format!("cannot be moved: {reason:#}").replace(char::is_control, " ")];
-        }
+        let accepted = match &self.verdict {
+            Ok(accepted) => accepted,
+            Err(reason) => {
+                return vec![format!("cannot be moved: {reason:#}").replace(char::is_control, " ")];
+            }
+        };
         let mut remarks = Vec::new();
+        let capacity = claims::capacity(&self.claim);
+        if capacity > accepted.bytes {
+            let capacity = size(capacity);
+            remarks.push(format!("has a larger volume now, of {capacity}; --size can keep that"));
+        }
         if let Some(reason) = self.why_offline() {
             remarks.push(format!("{reason}, so its pods are stopped during the whole copy"));
         }

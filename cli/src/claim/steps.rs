@@ -159,7 +159,9 @@ impl<'k> Mover<'k> {
                 if let Some(claim) = unbound
                     && let Some(warning) = pods::last_warning(self.kubectl, claim).await
                 {
-                    return Ok(Next::Wait(format!("waiting for the new volume ({warning})")));
+                    return Ok(Next::Wait(format!(
+                        "waiting for the new volume ({warning}); to give up, interrupt this command and run it with --undo"
+                    )));
                 }
                 Ok(Next::Wait(pods::delay(self.kubectl, pod).await))
             }

@@ -40,6 +40,7 @@ struct Spec {
     affinity: Text,
     node_name: Text,
     node_selector: Text,
+    scheduling_gates: Text,
     tolerations: Text,
     volumes: Text,
 }

@@ -58,6 +58,6 @@ mod tests {
 
     #[tokio::test]
     async fn pod_that_cannot_be_decoded_is_refused() {
-        assert!(!answer(&json!({"spec": {"containers": 1}})).await.allowed);
+        assert!(!answer(&json!({"spec": {"volumes": 1}})).await.allowed);
     }
 }

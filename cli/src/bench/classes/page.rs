@@ -9,8 +9,8 @@ const COLOURS: [&str; 7] =
 const CHART_WIDTH: f64 = 560.0;
 /// The height of a bar with its label.
 const LINE_HEIGHT: usize = 36;
-const LEGEND: &str = "On the left, a bar is the median rate, and its line the range of the rounds; longer is better. \
-    On the right, a bar is the latency at p50, and its line reaches to p99; shorter is better.";
+const LEGEND: &str = "In the first chart of a workload, a bar is the median rate, and its line the range of the rounds; longer is better. \
+    In the second, a bar is the latency at p50, and its line reaches to p99; shorter is better.";
 
 /// A bar from zero to `value`, with a line from `low` to `high`.
 struct Bar {

@@ -8,7 +8,8 @@ use crate::down::down_one;
 use crate::lifetime::{absolute, finish, guard, known, termination_signal};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::pin::pin;
+use std::time::{Duration, Instant};
 
 /// The default directory of a cluster.
 const DEFAULT_DIR: &str = "/var/lib/holdfast-kubernetes";
@@ -148,22 +149,33 @@ async fn run_with(plan: Plan, args: &[String]) -> Result<()> {
     finish(verdict.await, &dir, ours, false)
 }
 
-/// Creates the cluster, printing each step as it begins.
+/// Creates the cluster. Prints each step as it begins, and again while it lasts.
 async fn create(plan: Plan) -> Result<Cluster> {
-    let termination_signal = termination_signal()?;
+    const REMINDER_INTERVAL: Duration = Duration::from_secs(20);
+    let mut termination_signal = pin!(termination_signal()?);
     let begun = Instant::now();
-    let say = move |what: &str| say!("{:>5.1} s  {what}", begun.elapsed().as_secs_f64());
-    let creating = tokio::task::spawn_blocking(move || Cluster::up(&plan, &say));
-    tokio::select! {
-        created = creating => {
-            let created = created??;
-            say("ready");
-            Ok(created)
-        }
-        signal = termination_signal => {
-            // The other threads end with this process, and the guard then removes the cluster.
-            eprintln!("interrupted by {signal}; removing the cluster");
-            std::process::exit(1);
+    let print = move |what: &str| say!("{:>5.1} s  {what}", begun.elapsed().as_secs_f64());
+    let (current_step, mut step) = tokio::sync::watch::channel(String::new());
+    let begin_step = move |what: &str| {
+        print(what);
+        current_step.send_replace(what.to_owned());
+    };
+    let mut creating = tokio::task::spawn_blocking(move || Cluster::up(&plan, &begin_step));
+    loop {
+        tokio::select! {
+            created = &mut creating => {
+                let created = created??;
+                print("ready");
+                return Ok(created);
+            }
+            // A new step restarts the timer below.
+            Ok(()) = step.changed() => {}
+            () = tokio::time::sleep(REMINDER_INTERVAL) => print(&format!("still {}", *step.borrow())),
+            signal = &mut termination_signal => {
+                // The other threads end with this process, and the guard then removes the cluster.
+                eprintln!("interrupted by {signal}; removing the cluster");
+                std::process::exit(1);
+            }
         }
     }
 }

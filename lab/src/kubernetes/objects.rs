@@ -67,15 +67,18 @@ pub(super) fn install(cluster: &Cluster, say: &dyn Fn(&str)) -> Result<()> {
     let template =
         ["template", "holdfast", &at("chart"), "-n", SYSTEM, "--set", &values, "--set-json", POOLS];
     fs::write(at(INSTALLED), run(&at("helm"), &template)?)?;
-    apply(cluster)?;
-    wait_for_nodes(cluster)?;
     say("installing Holdfast from its Helm chart");
+    apply(cluster)?;
+    say("waiting for the nodes to become ready");
+    wait_for_nodes(cluster)?;
     for object in WORKLOADS {
+        say(&format!("waiting for the pods of {object}"));
         cluster.kubectl(&["rollout", "status", "-n", SYSTEM, object, KUBECTL_TIMEOUT])?;
     }
     say("starting PostgreSQL from examples/postgres.yaml");
     cluster.wait_for(&["get", "serviceaccount", "default"])?;
     cluster.apply(&postgres())?;
+    say("waiting for the pod pg-0 to get its volume and create its database");
     cluster.kubectl(&["rollout", "status", "statefulset/pg", KUBECTL_TIMEOUT]).map(drop)
 }
 

@@ -98,7 +98,7 @@ impl Cluster {
         cluster.readdress(&layout.hub(), "br0", layout.hub_address())?;
         chart::write(&plan.dir.join("chart"))?;
         files::write_commands(&cluster, &holdfast)?;
-        say("starting the control plane and building the images");
+        say("starting the control plane");
         thread::scope(|scope| {
             let images = scope.spawn(|| files::unpack_images(&cluster, &holdfast));
             certificates::write(&cluster)?;
@@ -106,6 +106,7 @@ impl Cluster {
                 None => control::start(&cluster)?,
                 Some(_) => balancer::start(&cluster)?,
             }
+            say("building the images of Holdfast, the CSI sidecars and PostgreSQL");
             images.join().map_err(|_| anyhow::anyhow!("the thread that unpacks images panicked"))?
         })?;
         say(&format!("starting {nodes} nodes"));
@@ -124,6 +125,7 @@ impl Cluster {
             cluster.boot(node)?;
         }
         if let Some(tuning) = cluster.stacked {
+            say("waiting for the control plane on the nodes");
             cluster.wait_for(&["get", "serviceaccount", "default"])?;
             objects::prepare(&cluster)?;
             stacked::finish(&cluster, tuning)?;

@@ -2,12 +2,14 @@
 //!
 //! A backup is a restic snapshot with one file for each MiB of data (`layout`) and a [`Manifest`].
 //! `rustic_core` reads and writes the format. This crate adds what it lacks for a target that cannot be
-//! trusted (decision 86): it must never list a backup that is incomplete, never return bytes that it
-//! has not verified, and never delete data because a listing lacked something.
+//! trusted (docs/internals/decisions/backups.md): it must never list a backup that is incomplete,
+//! never return bytes that it has not verified, and never delete data because a listing lacked
+//! something.
 //!
 //! All calls block. Use them in `spawn_blocking` of a multi-threaded tokio runtime.
 #![forbid(unsafe_code)]
 
+mod abandoned_threads;
 mod archive;
 mod backend;
 mod backup;

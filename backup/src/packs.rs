@@ -118,6 +118,7 @@ impl Repository {
         backend.update_catalog(&[], &[])?;
         let rustic = self.rustic(&self.sparing_interrupted(&backend)?)?;
         let before = stored()?;
+        crate::abandoned_threads::hide_their_panics();
         // Repacking needs free space, so the packs that are wholly unused go first.
         for max_repack in [LimitOption::Percentage(0), LimitOption::Unlimited] {
             // One pass marks packs. The next lists the backups again, and deletes what is still unused.

@@ -284,6 +284,29 @@ fn pruning_may_fail_at_any_request() {
     });
 }
 
+/// The threads that panic outlive the prune, so another process runs it and this one reads its output.
+#[test]
+fn a_prune_that_fails_prints_no_panic() {
+    const IS_CHILD: &str = "HOLDFAST_TEST_PRUNE";
+    if std::env::var_os(IS_CHILD).is_some() {
+        // More trees than the readers can queue.
+        let fixture = Fixture::with(&["a", "b", "c", "d", "e", "f", "g", "h"]);
+        let counted = fixture.fork();
+        counted.repository.prune().unwrap();
+        for requests in 0..counted.store.set(Fault::None) {
+            let fork = fixture.fork();
+            fork.store.set(Fault::AwayAfter(requests));
+            let _ = fork.repository.prune();
+        }
+        return;
+    }
+    let mut child = std::process::Command::new(std::env::current_exe().unwrap());
+    child.args(["--nocapture", "a_prune_that_fails_prints_no_panic"]).env(IS_CHILD, "1");
+    let output = child.output().unwrap();
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && !printed.contains("panicked"), "{printed}");
+}
+
 #[test]
 fn an_outage_explains_all_concurrent_reads() {
     let fixture = Fixture::with(&["a"]);

@@ -645,8 +645,20 @@ fn unschedulable(pod: &Pod) -> Option<String> {
     Some(format!("the scheduler reports: {}", condition.message.as_deref().unwrap_or_default()))
 }
 
+/// A limit is not a fault, but it is the answer for a user who asks why the volume is slow.
+fn limits(volume: &Volume) -> String {
+    let bandwidth = types::format_size(volume.bandwidth_limit);
+    match (volume.iops_limit, volume.bandwidth_limit) {
+        (0, 0) => String::new(),
+        (iops, 0) => format!(" (limited to {iops} IOPS)"),
+        (0, _) => format!(" (limited to {bandwidth}/s)"),
+        (iops, _) => format!(" (limited to {iops} IOPS and {bandwidth}/s)"),
+    }
+}
+
 fn summary(volume: &Volume) -> String {
-    let replicas = format!("has {} of {} replicas in sync", in_sync(volume), volume.repl);
+    let replicas =
+        format!("has {} of {} replicas in sync{}", in_sync(volume), volume.repl, limits(volume));
     if let Some(migration) = crate::migration::describe(volume) {
         return format!("{replicas} ({migration})");
     }

@@ -153,6 +153,19 @@ fn event_reason_counts_as_a_code() {
 }
 
 #[test]
+fn limits_of_a_healthy_volume_are_named() {
+    let mut seen = healthy();
+    let volume = &mut seen.cluster.volumes[0];
+    volume.iops_limit = 100;
+    volume.bandwidth_limit = 1 << 20;
+    for name in ["shop/data-pg-0", "volume/pvc-1"] {
+        let answer = why(&seen, &shop(), name).unwrap();
+        assert!(answer.subject.contains("(limited to 100 IOPS and 1 MiB/s)"), "{answer:?}");
+        assert_eq!(answer.finding, None);
+    }
+}
+
+#[test]
 fn old_events_and_unrelated_problems_are_ignored() {
     let mut seen = healthy();
     silence(&mut seen, 3);

@@ -18,9 +18,9 @@ fn text_of(output: &Output) -> String {
 
 /// Three crates, of which `top` depends on `base`, and a suite whose second part runs `$FAULT`.
 const SETUP: &str = r#"
-mkdir -p scripts docs target tests/evidence {top,base,other}/{src,tests}
+mkdir -p scripts docs/internals target tests/evidence {top,base,other}/{src,tests}
 cp "$SOURCE/scripts/prove" scripts/
-cp "$SOURCE/docs/reliability.md" docs/
+cp "$SOURCE/docs/internals/evidence.md" docs/internals/
 printf '%s\n' '## Steps' 'Run this:' '```sh' 'true' '```' 'It is done.' >guide.md
 cp "$SOURCE"/{.gitignore,rust-toolchain.toml} .
 cat >Cargo.toml <<'END'
@@ -88,7 +88,7 @@ impl Repository {
     }
 
     fn row(&self) -> String {
-        self.succeeds("grep '^| `seeds`' docs/reliability.md")
+        self.succeeds("grep '^| `seeds`' docs/internals/evidence.md")
     }
 }
 
@@ -103,15 +103,20 @@ fn failed_part_is_recorded_and_only_it_is_repeated() {
     let repository = Repository::new("failure");
     repository.fails("FAULT='echo 5 seeds, 1 lost; exit 1' scripts/prove");
     assert_eq!(repository.started(), "123");
-    assert!(repository.row().contains("| **1 failed**, 2 passed | 1,405 seeds, 1 lost |"));
+    assert!(
+        repository
+            .row()
+            .contains("| **1 failed**, 2 passed | passed 2 of 3 | 1,405 seeds, 1 lost |")
+    );
     assert_eq!(repository.fails("scripts/prove --status"), "seeds-2: failed\n");
 
     repository.succeeds("scripts/prove; scripts/prove --check");
     assert_eq!(repository.started(), "2");
-    assert!(repository.row().contains("| 3 passed | 2,100 seeds, 0 lost |"));
+    assert!(repository.row().contains("| 3 passed | passed 3 of 4 | 2,100 seeds, 0 lost |"));
 
     // A part that is named runs although it is current, and fails if it tests nothing.
-    repository.fails("FAULT='exit 0' scripts/prove seeds-2");
+    repository.fails("FAULT='echo $attempt >target/attempt; exit 0' scripts/prove seeds-2");
+    assert_eq!(repository.succeeds("cat target/attempt"), "3\n");
     assert_eq!(repository.started(), "2");
     assert!(repository.fails("scripts/prove seeds-4").contains("unknown part"));
     repository.succeeds("rm tests/evidence/records/seeds-2");

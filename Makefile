@@ -1,9 +1,9 @@
-# The commands of README.md and CONTRIBUTING.md. All but `check`, `one`, `programs`, `deny` and `build` need root and install packages.
+# The commands of README.md and CONTRIBUTING.md. All but `check`, `one`, `docs`, `programs`, `deny` and `build` need root and install packages.
 
 # `--profile lab` (Cargo.toml) optimises only the I/O path. scripts/cargo builds it once for the demos and all tests.
 PROFILE = lab
 packages = replicator fdstore csi-node csi-controller controller cli volume-bench join
-shipped = cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,$(packages))
+shipped = scripts/with-build-tools cargo build --profile $(PROFILE) --locked --bins $(addprefix -p ,$(packages))
 # What the demo runs, and what an image has besides.
 demo_bins = $(addprefix --bin ,replicator fd-store csi-node csi-controller holdfast holdfast-lab)
 other_bins = $(addprefix --bin holdfast-,controller bench join leave handover)
@@ -11,7 +11,7 @@ programs = $(if $(filter lab,$(PROFILE)),scripts/cargo build $(demo_bins) $(othe
 lab = target/$(PROFILE)/holdfast-lab
 
 .PHONY: demo kubernetes check test test-cluster prove one soak bench instructions csi-sanity conformance kubernetes-e2e programs release \
-  upgrade-test build deny
+  upgrade-test build deny docs
 
 # A three-node storage cluster on this machine, PostgreSQL on a volume, and a failover. `holdfast backup` is left out of the build.
 demo:
@@ -30,7 +30,7 @@ kubernetes:
 check:
 	./scripts/test check
 
-# Lints, all tests of the crates with a fixed share of the seeds, csi-sanity, and a lab test for each claim of docs/reliability.md.
+# Lints, all tests of the crates with a fixed share of the seeds, csi-sanity, and a lab test for each claim of docs/internals/evidence.md.
 test:
 	./scripts/prerequisites tests
 	./scripts/test test
@@ -40,7 +40,7 @@ test-cluster:
 	./scripts/prerequisites tests cluster
 	./scripts/test cluster
 
-# All long tests, in parts whose results are recorded (docs/reliability.md). It skips parts that have passed on the present code.
+# All long tests, in parts whose results are recorded (docs/internals/evidence.md). It skips parts that have passed on the present code.
 # `make prove PART=simulator` continues one suite, and PART=simulator-3 runs one part.
 prove:
 	./scripts/prerequisites tests cluster prove conformance instructions
@@ -52,13 +52,14 @@ one:
 	scripts/cargo build --bins --tests
 	scripts/nextest prove --run-ignored all --no-capture $(TEST)
 
-# The CSI conformance suite against the real plugins on a lab (docs/csi.md). Also part of `make test`.
+# The CSI conformance suite against the real plugins on a lab (docs/internals/conformance.md). Also part of `make test`.
 csi-sanity:
 	./scripts/prerequisites tests
 	$(programs)
 	scripts/nextest test --test e2e csi_sanity::
 
-# The External Storage suite of Kubernetes, on a temporary cluster (docs/csi.md): `make conformance FOCUS=topology JOBS=4`.
+# The External Storage suite of Kubernetes, on a temporary cluster (docs/internals/conformance.md):
+# `make conformance FOCUS=topology JOBS=4`.
 # Without FOCUS, the specs of shared volumes follow on a second cluster.
 conformance:
 	./scripts/prerequisites cluster conformance
@@ -76,8 +77,8 @@ soak:
 	$(programs)
 	$(lab) soak --workload $(WORKLOAD) --rounds $(ROUNDS) --seed $(SEED)
 
-# Builds `bench`, and runs `large-pool`, `compare` and `scale` on a release build (docs/benchmarks.md). It rewrites
-# docs/performance.md, unless OPTIONS are given for `compare`.
+# Builds `bench`, and runs `large-pool`, `compare` and `scale` on a release build (docs/internals/benchmarks.md). It rewrites
+# docs/reference/performance.md, unless OPTIONS are given for `compare`.
 # QUICK=1: the lab profile, against the bare disk only. CEPH=1: also against Ceph.
 bench = PATH="$$PATH:/usr/sbin:/sbin" target/$(PROFILE)/bench
 bench: PROFILE = $(if $(QUICK),lab,release)
@@ -86,17 +87,18 @@ bench:
 	$(programs) $(if $(filter lab,$(PROFILE)),--bin,-p) bench
 	$(bench) large-pool $(if $(QUICK),--gib 256)
 	$(if $(QUICK),,HOLDFAST_BASELINE="$$(./scripts/baseline $(PROFILE))") \
-	  $(bench) compare $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(if $(QUICK)$(OPTIONS),$(OPTIONS),--page docs/performance.md)
+	  $(bench) compare $(if $(QUICK),--quick) $(if $(CEPH),--ceph) $(if $(QUICK)$(OPTIONS),$(OPTIONS),--page docs/reference/performance.md)
 	$(bench) scale $(if $(QUICK),--volumes 1000)
 
-# Instructions per request of a bare disk, DRBD, the last release and this build, in an emulated machine (docs/benchmarks.md).
+# Instructions per request of a bare disk, DRBD, the last release and this build, in an emulated machine (docs/internals/benchmarks.md).
 # `make instructions OPTIONS="--systems this"` measures only this build, and OPTIONS=--record rewrites the recorded counts.
 instructions:
 	./scripts/prerequisites instructions
 	scripts/cargo build $(addprefix --bin ,replicator fd-store holdfast instructions)
 	target/lab/instructions $(OPTIONS)
 
-# The files of a release for amd64 and arm64, in target/dist (docs/install.md). Needs Debian on x86-64.
+# The files of a release for amd64 and arm64, in target/dist (docs/tasks/install/get-the-files.md).
+# Needs Debian on x86-64.
 ARM = aarch64-unknown-linux-gnu
 release: PROFILE = release
 # The programs are shipped without debug information, which takes time and memory to generate. `make bench` measures that same build.
@@ -121,13 +123,17 @@ upgrade-test:
 	scripts/nextest prove --test e2e --no-capture releases::
 	./scripts/kubernetes-installation upgrade
 
+# The documentation as a site that works offline. Open target/docs/index.html.
+docs:
+	./scripts/docs target/docs
+
 # All programs, in target/lab.
 programs:
 	$(programs)
 
 # A release build, for images.
 build:
-	cargo build --release --locked --workspace --exclude test-features --bins
+	scripts/with-build-tools cargo build --release --locked --workspace --exclude test-features --bins
 
 # Licences, advisories and sources of the dependencies. Also part of `make test`.
 deny:

@@ -86,8 +86,8 @@ enum Command {
     Snapshot(snapshot::SnapshotCommand),
     /// Create, list, restore, check and delete backups in S3 or a directory.
     ///
-    /// With --key-file, the data pass through this machine. Without it, the cluster does the work with one
-    /// of its BackupTargets. A target is a restic repository, so restic can restore it too.
+    /// With --key-file, the data pass through this machine. Without --key-file, the cluster does the
+    /// work with one of its BackupTargets. A target is a restic repository, so restic can restore it too.
     #[command(subcommand)]
     Backup(crate::backups::BackupCommand),
     /// Show the space that volumes and snapshots use and share.
@@ -165,8 +165,10 @@ enum VolumeCommands {
     Transfer(transfer::TransferCommand),
 }
 
-/// All commands accept the connection options, but only `holdfast --help` describes them.
-fn definition() -> clap::Command {
+/// The parser of the command line. All commands accept the connection options, but only
+/// `holdfast --help` describes them.
+#[must_use]
+pub fn definition() -> clap::Command {
     let options = TargetOptions::augment_args(clap::Command::new("options"));
     let hidden = Vec::from_iter(options.get_arguments().map(|option| option.clone().hide(true)));
     Arguments::command().mut_subcommands(|command| refer_to_options(command.args(&hidden)))

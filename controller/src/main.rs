@@ -1,6 +1,6 @@
 //! `holdfast-controller`: the crates in this folder. On Kubernetes, each
 //! subcommand runs in pods of its own, with its own permissions. They are one program so that the pods
-//! of a node share its pages (docs/decisions/0110-three-deployments-and-admission-policies.md).
+//! of a node share its pages (docs/internals/decisions/authorization.md).
 #![forbid(unsafe_code)]
 
 mod bindings;

@@ -1,4 +1,4 @@
-//! Starts the web UI from the `--web…` flags (docs/web.md).
+//! Starts the web UI from the `--web…` flags (docs/tasks/operate/publish-web-ui.md).
 
 use anyhow::{Context as _, Result};
 use client::Client;

@@ -8,7 +8,7 @@ use types::ErrorCode;
 pub(crate) const MOUNT_FLAGS: &str = "volume_capability.mount.mount_flags";
 
 /// Why a request is rejected before any work is done. Each message names the field, the value and
-/// what would be accepted (guarantee 6 in docs/rules.md).
+/// what would be accepted (guarantee 6 in docs/internals/rules.md).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum RequestError {
     /// INVALID_ARGUMENT: a required field is empty.

@@ -2,10 +2,10 @@
 
 use crate::check::check_name;
 use crate::convert::to_csi;
-use crate::limits::{BANDWIDTH_LIMIT, IO_TIMEOUT, IOPS_LIMIT};
-use crate::parameters::{
-    Changes, ENCRYPTED, GROUP, PLACEMENT, PRIORITY_IO, Parameters, Placement, REPL,
+use crate::keys::{
+    BANDWIDTH_LIMIT, ENCRYPTED, GROUP, IO_TIMEOUT, IOPS_LIMIT, PLACEMENT, PRIORITY_IO, REPL,
 };
+use crate::parameters::{Changes, Parameters, Placement};
 use crate::portworx::{Meaning, meaning};
 use crate::source::{Origin, Source};
 use crate::topology::Requirement;

@@ -16,6 +16,7 @@ mod convert;
 mod create;
 mod foreign;
 mod groups;
+mod keys;
 mod limits;
 mod parameters;
 mod portworx;

@@ -1,18 +1,11 @@
 //! The I/O limits of a volume: `iops_limit`, `bandwidth_limit`, `io_timeout_seconds` and
 //! `write_through` in a StorageClass or VolumeAttributesClass.
 
-use csi_common::RequestError;
+use crate::keys::{BANDWIDTH_LIMIT, IO_TIMEOUT, IOPS_LIMIT, WRITE_THROUGH};
+use core::ops::RangeInclusive;
 
-/// Requests per second.
-pub const IOPS_LIMIT: &str = "iops_limit";
-/// Bytes per second.
-pub const BANDWIDTH_LIMIT: &str = "bandwidth_limit";
-/// How long I/O may wait for replicas or free space.
-pub const IO_TIMEOUT: &str = "io_timeout_seconds";
-/// Whether even a write without a flush waits for all in-sync replicas.
-pub const WRITE_THROUGH: &str = "write_through";
-const IOPS: &str = "none, 100 to 1000000";
-const BANDWIDTH: &str = "none, 1Mi to 64Gi bytes per second (a Kubernetes quantity, such as 100Mi)";
+const IOPS: RangeInclusive<u64> = 100..=1_000_000;
+const BANDWIDTH: RangeInclusive<u64> = 1 << 20..=64 << 30;
 
 /// `None` means not specified, and 0 means unlimited, as in the control API.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -27,36 +20,27 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Parses one parameter. Returns false if `key` is not a limit.
-    ///
-    /// # Errors
-    /// INVALID_ARGUMENT naming the value and what would be accepted.
-    pub fn take(&mut self, key: &str, value: &str) -> Result<bool, RequestError> {
-        let refused = |accepted| RequestError::invalid(format!("parameter {key}"), value, accepted);
-        match key {
-            IOPS_LIMIT => {
-                let limit = number(value).filter(|limit| (100..=1_000_000).contains(limit));
-                let limit = if value == "none" { Some(0) } else { limit };
-                self.iops = Some(limit.ok_or_else(|| refused(IOPS))?);
+    /// Parses one parameter. Returns `None` if `key` is not a limit, or `value` is invalid.
+    pub fn set(&mut self, key: &str, value: &str) -> Option<()> {
+        match (key, value) {
+            (IOPS_LIMIT, "none") => self.iops = Some(0),
+            (IOPS_LIMIT, _) => {
+                self.iops = Some(number(value).filter(|limit| IOPS.contains(limit))?)
             }
-            BANDWIDTH_LIMIT => {
-                let limit = types::parse_size(value)
-                    .ok()
-                    .filter(|limit| (1 << 20..=64 << 30).contains(limit));
-                let limit = if value == "none" { Some(0) } else { limit };
-                self.bandwidth = Some(limit.ok_or_else(|| refused(BANDWIDTH))?);
+            (BANDWIDTH_LIMIT, "none") => self.bandwidth = Some(0),
+            (BANDWIDTH_LIMIT, _) => {
+                let limit = types::parse_size(value).ok();
+                self.bandwidth = Some(limit.filter(|limit| BANDWIDTH.contains(limit))?);
             }
-            IO_TIMEOUT => {
+            (IO_TIMEOUT, "default") => self.io_timeout = Some(0),
+            (IO_TIMEOUT, _) => {
                 let limit = number(value).filter(|limit| types::IO_TIMEOUT_SECONDS.contains(limit));
-                let limit = if value == "default" { Some(0) } else { limit };
-                self.io_timeout = Some(limit.ok_or_else(|| refused("default, 10 to 86400"))?);
+                self.io_timeout = Some(limit?);
             }
-            WRITE_THROUGH => {
-                self.write_through = Some(value.parse().map_err(|_| refused("true, false"))?)
-            }
-            _ => return Ok(false),
+            (WRITE_THROUGH, _) => self.write_through = Some(value.parse().ok()?),
+            _ => return None,
         }
-        Ok(true)
+        Some(())
     }
 
     /// Overrides these limits with those that `later` specifies.
@@ -102,10 +86,10 @@ mod tests {
             (BANDWIDTH_LIMIT, "none", None, Some(0)),
         ] {
             let mut limits = Limits::default();
-            assert!(limits.take(key, value).unwrap());
+            limits.set(key, value).unwrap();
             assert_eq!(limits, Limits { iops, bandwidth, ..Limits::default() }, "{key}={value}");
         }
-        assert!(!Limits::default().take("repl", "2").unwrap());
+        assert_eq!(Limits::default().set("repl", "2"), None);
         for (key, value) in [
             (IOPS_LIMIT, "0"),
             (IOPS_LIMIT, "99"),
@@ -120,8 +104,7 @@ mod tests {
             (BANDWIDTH_LIMIT, "99999999999999999999Gi"),
             (BANDWIDTH_LIMIT, "Mi"),
         ] {
-            let error = Limits::default().take(key, value).unwrap_err().to_string();
-            assert!(error.contains(key) && error.contains("accepted: none"), "{error}");
+            assert_eq!(Limits::default().set(key, value), None, "{key}={value}");
         }
     }
 }

@@ -1,6 +1,10 @@
 //! Parses the parameters of a StorageClass, and the mutable ones of a VolumeAttributesClass.
 
 use crate::foreign;
+use crate::keys::{
+    self, ENCRYPTED, FAILOVER_DELAY_SECONDS, FS_TYPE, GROUP, GROUP_EXCLUSIVE, KEYS, Key,
+    MIGRATABLE, PLACEMENT, PRIORITY_IO, REPL, SYNC_SECONDS,
+};
 use crate::limits::Limits;
 use crate::portworx::{self, Meaning};
 use core::fmt;
@@ -10,30 +14,6 @@ use std::collections::HashMap;
 
 /// Keys that the provisioner adds (`pvc/name`, `pv/name`, …) start with this.
 const PROVISIONER_PREFIX: &str = "csi.storage.k8s.io/";
-const FS_TYPE: &str = "csi.storage.k8s.io/fstype";
-/// Number of replicas.
-pub const REPL: &str = "repl";
-/// Preferred pool class.
-pub const PRIORITY_IO: &str = "priority_io";
-/// Which nodes may use the volume.
-pub const PLACEMENT: &str = "placement";
-/// How soon writes that an application did not sync reach the replicas.
-pub const SYNC_SECONDS: &str = "sync_seconds";
-/// How long the volume's pods wait for a node that is down.
-const FAILOVER_DELAY_SECONDS: &str = "failover_delay_seconds";
-/// Whether the volume is encrypted, so that the network and the disks see only ciphertext.
-pub const ENCRYPTED: &str = "encrypted";
-/// The volumes of a group are spread over the nodes.
-pub const GROUP: &str = "group";
-/// Whether the volumes of a group must not share a node.
-const GROUP_EXCLUSIVE: &str = "group_exclusive";
-/// Whether raw block claims may be `ReadWriteMany`, for the live migration of virtual machines.
-const MIGRATABLE: &str = "migratable";
-const ACCEPTED_KEYS: &str = "repl, priority_io, placement, csi.storage.k8s.io/fstype, iops_limit, \
-                             bandwidth_limit, io_timeout_seconds, write_through, sync_seconds, encrypted, group, \
-                             group_exclusive, failover_delay_seconds, migratable";
-const MUTABLE_KEYS: &str =
-    "repl, priority_io, iops_limit, bandwidth_limit, io_timeout_seconds, write_through";
 
 /// Which nodes may use a volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -129,31 +109,31 @@ fn field(key: &str) -> String {
 
 /// The error for an unknown key. It suggests Holdfast's key if this is another driver's name for
 /// it.
-fn unknown(what: &str, key: &str, accepted: &str) -> RequestError {
-    let known = foreign::ours(key).filter(|ours| accepted.split(", ").any(|word| word == *ours));
+fn unknown(what: &str, key: &str, accepted: impl Iterator<Item = &'static Key>) -> RequestError {
+    let names = Vec::from_iter(accepted.map(|key| key.name));
+    let known = foreign::ours(key).filter(|ours| names.contains(ours));
     let hint = known.map(|ours| format!("{ours} instead; all: ")).unwrap_or_default();
-    RequestError::invalid(what, key, format!("{hint}{accepted}"))
+    RequestError::invalid(what, key, format!("{hint}{}", names.join(", ")))
 }
 
-fn repl(value: &str) -> Result<u32, RequestError> {
+fn repl(value: &str) -> Option<u32> {
     match value {
-        "1" => Ok(1),
-        "2" => Ok(2),
-        "3" => Ok(3),
-        _ => Err(RequestError::invalid(field(REPL), value, "1, 2, 3")),
+        "1" => Some(1),
+        "2" => Some(2),
+        "3" => Some(3),
+        _ => None,
     }
 }
 
-fn switch(key: &str, value: &str) -> Result<bool, RequestError> {
-    let invalid = |_| RequestError::invalid(field(key), value, "true, false");
-    value.to_ascii_lowercase().parse().map_err(invalid)
+fn switch(value: &str) -> Option<bool> {
+    value.to_ascii_lowercase().parse().ok()
 }
 
-fn priority_io(key: &str, value: &str) -> Result<String, RequestError> {
+fn priority_io(value: &str) -> Option<String> {
     match value.to_ascii_lowercase().as_str() {
-        class @ ("high" | "medium" | "low") => Ok(class.to_owned()),
-        "any" => Ok(String::new()),
-        _ => Err(RequestError::invalid(field(key), value, "high, medium, low, any")),
+        class @ ("high" | "medium" | "low") => Some(class.to_owned()),
+        "any" => Some(String::new()),
+        _ => None,
     }
 }
 
@@ -183,31 +163,35 @@ impl Parameters {
                 let accepted = format!("{first:?}, because {alias} is the same parameter");
                 return Err(RequestError::invalid(field(key), value, accepted));
             }
+            let Some(known) = keys::find(name) else {
+                if name.starts_with(PROVISIONER_PREFIX) {
+                    continue;
+                }
+                return Err(unknown("parameter", key, KEYS.iter()));
+            };
+            let refused = || known.refuse(key, value);
             match name {
-                REPL => parameters.repl = repl(value)?,
-                PRIORITY_IO => parameters.priority_io = priority_io(key, value)?,
+                REPL => parameters.repl = repl(value).ok_or_else(refused)?,
+                PRIORITY_IO => parameters.priority_io = priority_io(value).ok_or_else(refused)?,
                 PLACEMENT => {
                     parameters.placement = match value {
                         "anywhere" => Placement::Anywhere,
                         "local" => Placement::Local,
-                        _ => {
-                            let accepted = "anywhere, local";
-                            return Err(RequestError::invalid(field(key), value, accepted));
-                        }
+                        _ => return Err(refused()),
                     }
                 }
-                ENCRYPTED => parameters.encrypted = switch(key, value)?,
+                ENCRYPTED => parameters.encrypted = switch(value).ok_or_else(refused)?,
                 GROUP => value.clone_into(&mut parameters.group),
-                GROUP_EXCLUSIVE => parameters.group_exclusive = switch(key, value)?,
-                MIGRATABLE => parameters.migratable = switch(key, value)?,
+                GROUP_EXCLUSIVE => {
+                    parameters.group_exclusive = switch(value).ok_or_else(refused)?
+                }
+                MIGRATABLE => parameters.migratable = switch(value).ok_or_else(refused)?,
                 FS_TYPE => parameters.fs_type = FsType::parse(&field(key), value)?,
                 SYNC_SECONDS => parameters.sync = Some(SyncWithin::parse(&field(key), value)?),
                 FAILOVER_DELAY_SECONDS => {
                     parameters.failover_delay = Some(failover_delay(&field(key), value)?)
                 }
-                key if key.starts_with(PROVISIONER_PREFIX) => {}
-                key if parameters.limits.take(key, value)? => {}
-                key => return Err(unknown("parameter", key, ACCEPTED_KEYS)),
+                _ => parameters.limits.set(name, value).ok_or_else(refused)?,
             }
         }
         // Portworx's examples set `fg` even without a group.
@@ -243,11 +227,15 @@ impl Changes {
     pub fn parse(given: &HashMap<String, String>) -> Result<Self, RequestError> {
         let mut changes = Self::default();
         for (key, value) in sorted(given) {
+            let Some(known) = keys::find(key).filter(|known| known.mutable) else {
+                let mutable = KEYS.iter().filter(|known| known.mutable);
+                return Err(unknown("mutable parameter", key, mutable));
+            };
+            let refused = || known.refuse(key, value);
             match key {
-                REPL => changes.repl = Some(repl(value)?),
-                PRIORITY_IO => changes.priority_io = Some(priority_io(key, value)?),
-                key if changes.limits.take(key, value)? => {}
-                key => return Err(unknown("mutable parameter", key, MUTABLE_KEYS)),
+                REPL => changes.repl = Some(repl(value).ok_or_else(refused)?),
+                PRIORITY_IO => changes.priority_io = Some(priority_io(value).ok_or_else(refused)?),
+                _ => changes.limits.set(key, value).ok_or_else(refused)?,
             }
         }
         Ok(changes)

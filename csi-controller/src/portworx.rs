@@ -1,5 +1,5 @@
-//! What the StorageClass parameters of Portworx mean in Holdfast. docs/from-portworx.md has the
-//! same table for users.
+//! What the StorageClass parameters of Portworx mean in Holdfast.
+//! docs/tasks/switch/from-portworx.md has the same table for users.
 
 /// How a Portworx parameter is treated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,7 +29,9 @@ const TABLE: &[(&[&str], Meaning)] = &[
     ),
     (
         &["snap_interval", "snap_schedule", "snapshotschedule.stork.libopenstorage.org/*"],
-        Meaning::Missing("remove it, and create a SnapshotSchedule (docs/backup.md)"),
+        Meaning::Missing(
+            "remove it, and create a SnapshotSchedule (docs/tasks/backups/snapshot-schedule.md)",
+        ),
     ),
     (
         &["nodes", "zones", "racks", "regions", "placement_strategy"],
@@ -66,7 +68,7 @@ pub fn meaning(key: &str, value: &str) -> Option<Meaning> {
 mod tests {
     #[test]
     fn every_key_is_documented() {
-        let document = include_str!("../../docs/from-portworx.md");
+        let document = include_str!("../../docs/tasks/switch/from-portworx.md");
         for key in super::TABLE.iter().flat_map(|(keys, _)| *keys) {
             assert!(document.contains(&format!("`{key}`")), "{key}");
         }

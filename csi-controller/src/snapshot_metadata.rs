@@ -1,5 +1,5 @@
 //! The CSI SnapshotMetadata service: the allocated and changed ranges of snapshots, for backup tools
-//! (docs/decisions/0082-changed-blocks.md).
+//! (docs/internals/decisions/snapshots.md).
 
 use crate::controller::Answer;
 use crate::convert::to_wire;

@@ -1,5 +1,6 @@
-// Preloaded into NFS-Ganesha, for the things that it has no setting for (docs/decisions/0115-serving-shared-volumes.md).
-// scripts/ganesha builds it, and checks that Ganesha has or calls each of these functions.
+// Preloaded into NFS-Ganesha, for the things that it has no setting for
+// (docs/internals/decisions/shared-volumes.md). scripts/ganesha builds it, and checks that Ganesha
+// has or calls each of these functions.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>

@@ -2,7 +2,7 @@
 //! volume.
 //!
 //! Access to the data comes first: a filesystem that cannot be expanded is mounted at its current
-//! size, and an Event reports that. See docs/decisions/0023-filesystem-expansion-and-repair.md.
+//! size, and an Event reports that. See docs/internals/decisions/node-plugin.md.
 
 use crate::bounded::Bounded;
 use crate::mounts::{self, Health};
@@ -115,7 +115,7 @@ impl NodeService {
             Some(code) if code & UNCORRECTED != 0 => {
                 let message = format!(
                     "ext4 of volume {volume} has errors that need a manual repair. It is not \
-                     mounted, so that the damage does not spread: {report}. See \"e2fsck\" in Holdfast's troubleshooting"
+                     mounted, so that the damage does not spread: {report}. See \"e2fsck\" in docs/reference/errors.md"
                 );
                 self.report_event(volume, ErrorCode::FilesystemDamaged.name(), &message).await;
                 Err(Error::Precondition(ErrorCode::FilesystemDamaged.tag(message)))

@@ -1,5 +1,5 @@
 //! Says what a staged filesystem uses its lost blocks for, and discards those that it does not use
-//! (docs/decisions/0123-reports-of-lost-blocks.md).
+//! (docs/internals/decisions/lost-blocks.md).
 //!
 //! The filesystem itself decides what is free, under its own locks: this module only asks it to trim. Names
 //! of files go only into the reply to an administrator, never into a log or an Event.

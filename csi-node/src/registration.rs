@@ -1,5 +1,5 @@
 //! Registers the plugin with kubelet. The usual sidecar cannot do it, because it removes its
-//! successor's socket when two pods overlap (docs/decisions/0085-handover.md).
+//! successor's socket when two pods overlap (docs/internals/decisions/upgrades.md).
 
 use client::Client;
 use csi_common::{PLUGIN_NAME, ServeError, Socket};

@@ -137,7 +137,7 @@ metadata:
   labels: {app.kubernetes.io/name: holdfast, app.kubernetes.io/instance: "holdfast", app.kubernetes.io/version: "0.4.0"}
 ---
 # Source: holdfast/templates/25-ca.yaml
-# The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/security.md).
+# The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/tasks/security/compromised-node.md).
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -234,30 +234,36 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A restic repository in S3 or in a directory. Deleting this object
-          deletes no backup.
+        description: 'A place for backups: a restic repository in S3 or in a directory.
+          Deleting this object deletes no backup.'
         properties:
           spec:
             properties:
               directory:
-                description: A volume as in a pod, which user 65532 may write.
+                description: A directory instead of a bucket. Set either `nfs` or `persistentVolumeClaim`
+                  in it. User 65532 must be able to write the directory.
                 maxProperties: 1
                 minProperties: 1
                 properties:
                   nfs:
+                    description: A directory on an NFS server.
                     properties:
                       path:
+                        description: The absolute path of the directory on the server.
                         pattern: ^/
                         type: string
                       server:
+                        description: The host name or address of the NFS server.
                         type: string
                     required:
                     - path
                     - server
                     type: object
                   persistentVolumeClaim:
+                    description: The volume of a claim.
                     properties:
                       claimName:
+                        description: The name of a claim in Holdfast's namespace.
                         minLength: 1
                         type: string
                     required:
@@ -265,15 +271,19 @@ spec:
                     type: object
                 type: object
               restoreNamespaceSelector:
-                description: The labels of the namespaces whose BackupSources may restore
-                  from it. All namespaces if empty.
+                description: Selects the namespaces whose BackupSources may restore
+                  from this target. By default, all namespaces may. The selector does
+                  not restrict an administrator's restores.
                 properties:
                   matchExpressions:
+                    description: Requirements that an object's labels must all meet.
                     items:
                       properties:
                         key:
+                          description: The key of the label.
                           type: string
                         operator:
+                          description: How the label is tested.
                           enum:
                           - In
                           - NotIn
@@ -281,6 +291,7 @@ spec:
                           - DoesNotExist
                           type: string
                         values:
+                          description: The values for `In` and `NotIn`.
                           items:
                             type: string
                           type: array
@@ -292,15 +303,20 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: Labels that an object must all have.
                     type: object
                 type: object
               secretName:
-                description: A Secret in Holdfast's namespace with `key`, and for S3
-                  AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+                description: The name of a Secret in Holdfast's namespace. Its entry
+                  `key` encrypts the backups. For S3, the Secret also needs `AWS_ACCESS_KEY_ID`
+                  and `AWS_SECRET_ACCESS_KEY`. It may have `AWS_REGION`, and `CA_CERTIFICATE`
+                  for a private CA.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               url:
-                description: s3:https://HOST/BUCKET/PREFIX
+                description: The S3 bucket, as `s3:https://HOST/BUCKET/PREFIX`, or as
+                  `s3://BUCKET/PREFIX` on AWS. The first form may also use `http` or
+                  a port. Set either `url` or `directory`.
                 pattern: ^s3:(https?://[^/]+/|//)[^/]+
                 type: string
             required:
@@ -373,8 +389,9 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Takes backups of claims. It also runs when it is created or changed,
-          and when its annotation holdfast.dev/run-now gets a new value.
+        description: Takes backups of claims on a schedule. The schedule also runs when
+          it is created or changed, and when its annotation `holdfast.dev/run-now` gets
+          a new value.
         properties:
           metadata:
             properties:
@@ -386,46 +403,59 @@ spec:
             description: When the schedule runs, and which claims it selects.
             properties:
               bandwidthLimit:
-                description: The most that is read per second for each group of claims.
+                description: The most bytes that are read per second for each group
+                  of claims, such as `20Mi`. The unit is `Ki`, `Mi` or `Gi`. By default
+                  there is no limit.
                 pattern: ^[1-9][0-9]{0,5}(Ki|Mi|Gi)$
                 type: string
               concurrency:
-                description: How many groups of claims are backed up at a time. 3 if
-                  absent.
+                description: How many groups of claims are backed up at a time. The
+                  default is 3.
                 maximum: 32
                 minimum: 1
                 type: integer
               namespaces:
-                description: All if empty.
+                description: The namespaces whose claims the schedule selects. By default
+                  it selects from all namespaces.
                 items:
                   type: string
                 type: array
               retention:
-                description: What either rule keeps of a volume stays. Without it, nothing
-                  is deleted.
+                description: Which backups of each volume to keep. A backup is kept
+                  if `keepLast` or `keepWithin` keeps it. Without `retention`, the schedule
+                  deletes nothing.
                 minProperties: 1
                 properties:
                   keepLast:
+                    description: Keeps this many of the newest backups or snapshots.
                     minimum: 1
                     type: integer
                   keepWithin:
-                    description: Counted back from the newest, such as 30d.
+                    description: Keeps the backups or snapshots that are at most this
+                      much older than the newest, such as `30d`. The unit is `m`, `h`,
+                      `d` or `w`.
                     pattern: ^[0-9]{1,6}[mhdw]$
                     type: string
                 type: object
               schedule:
-                description: A cron line.
+                description: 'When the schedule runs: a cron expression with five fields,
+                  or `@hourly`, `@daily`, `@weekly` or `@monthly`.'
                 pattern: ^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$
                 type: string
               selector:
-                description: The labels of the claims. All claims if empty.
+                description: Selects claims by their labels. By default all claims are
+                  selected. Selected claims that share a pod form a group, and the snapshots
+                  of a group are taken at one moment.
                 properties:
                   matchExpressions:
+                    description: Requirements that an object's labels must all meet.
                     items:
                       properties:
                         key:
+                          description: The key of the label.
                           type: string
                         operator:
+                          description: How the label is tested.
                           enum:
                           - In
                           - NotIn
@@ -433,6 +463,7 @@ spec:
                           - DoesNotExist
                           type: string
                         values:
+                          description: The values for `In` and `NotIn`.
                           items:
                             type: string
                           type: array
@@ -444,16 +475,21 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: Labels that an object must all have.
                     type: object
                 type: object
               suspend:
+                description: Stops the schedule while it is `true`. The default is `false`.
                 type: boolean
               target:
-                description: The name of a BackupTarget.
+                description: The name of the BackupTarget that stores the backups. A
+                  schedule never backs up the claim that stores its own backups. A schedule
+                  without a selector also skips the claims of all other targets.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               timeZone:
-                description: That of the cron line, such as Europe/Berlin. UTC if absent.
+                description: The time zone of `schedule`, such as `Europe/Berlin`. The
+                  default is UTC.
                 type: string
             required:
             - schedule
@@ -519,8 +555,9 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Takes snapshots of claims. It also runs when it is created or changed,
-          and when its annotation holdfast.dev/run-now gets a new value.
+        description: Takes snapshots of claims on a schedule. The schedule also runs
+          when it is created or changed, and when its annotation `holdfast.dev/run-now`
+          gets a new value.
         properties:
           metadata:
             properties:
@@ -532,40 +569,52 @@ spec:
             description: When the schedule runs, and which claims it selects.
             properties:
               keepAfterDeletion:
-                description: How long the snapshots outlive their volume, such as 7d.
-                  Forever if absent.
+                description: How long the snapshots are kept after their volume is deleted,
+                  such as `7d`. The unit is `m`, `h`, `d` or `w`. By default they are
+                  kept forever.
                 pattern: ^[0-9]{1,6}[mhdw]$
                 type: string
               namespaces:
-                description: All if empty.
+                description: The namespaces whose claims the schedule selects. By default
+                  it selects from all namespaces.
                 items:
                   type: string
                 type: array
               retention:
-                description: What either rule keeps of a volume stays.
+                description: Which snapshots of each volume to keep. Set `keepLast`,
+                  `keepWithin` or both. A snapshot is kept if either rule keeps it.
                 minProperties: 1
                 properties:
                   keepLast:
+                    description: Keeps this many of the newest backups or snapshots.
                     minimum: 1
                     type: integer
                   keepWithin:
-                    description: Counted back from the newest, such as 30d.
+                    description: Keeps the backups or snapshots that are at most this
+                      much older than the newest, such as `30d`. The unit is `m`, `h`,
+                      `d` or `w`.
                     pattern: ^[0-9]{1,6}[mhdw]$
                     type: string
                 type: object
               schedule:
-                description: A cron line.
+                description: 'When the schedule runs: a cron expression with five fields,
+                  or `@hourly`, `@daily`, `@weekly` or `@monthly`.'
                 pattern: ^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$
                 type: string
               selector:
-                description: The labels of the claims. All claims if empty.
+                description: Selects claims by their labels. By default all claims are
+                  selected. Selected claims that share a pod form a group, and the snapshots
+                  of a group are taken at one moment.
                 properties:
                   matchExpressions:
+                    description: Requirements that an object's labels must all meet.
                     items:
                       properties:
                         key:
+                          description: The key of the label.
                           type: string
                         operator:
+                          description: How the label is tested.
                           enum:
                           - In
                           - NotIn
@@ -573,6 +622,7 @@ spec:
                           - DoesNotExist
                           type: string
                         values:
+                          description: The values for `In` and `NotIn`.
                           items:
                             type: string
                           type: array
@@ -584,12 +634,15 @@ spec:
                   matchLabels:
                     additionalProperties:
                       type: string
+                    description: Labels that an object must all have.
                     type: object
                 type: object
               suspend:
+                description: Stops the schedule while it is `true`. The default is `false`.
                 type: boolean
               timeZone:
-                description: That of the cron line, such as Europe/Berlin. UTC if absent.
+                description: The time zone of `schedule`, such as `Europe/Berlin`. The
+                  default is UTC.
                 type: string
             required:
             - retention
@@ -625,27 +678,31 @@ spec:
   - name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: The dataSourceRef of a claim that is restored from a backup of
-          the same namespace. A claim without a backup starts empty, unless the source
-          names another claim, a backup or a cluster.
+        description: Restores a new claim from a backup of the same namespace. The claim
+          names this object in its `dataSourceRef`. If there is no backup, the claim
+          starts empty. It never starts empty if this object names another claim, a
+          backup or a cluster.
         properties:
           spec:
             properties:
               backup:
-                description: The id of a backup. The newest if absent.
+                description: The id of the backup to restore. The default is the newest
+                  backup.
                 pattern: ^[0-9a-f]{8,64}$
                 type: string
               claim:
-                description: The claim that was backed up. The new claim's name if absent.
+                description: The name of the claim that was backed up. The default is
+                  the name of the new claim.
                 maxLength: 253
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               cluster:
-                description: The cluster that has taken it, if several use the target.
+                description: The id of the cluster that took the backup. Use it to choose
+                  if several clusters share the target.
                 pattern: ^(unknown|[-0-9a-f]{8,36})$
                 type: string
               target:
-                description: The name of a BackupTarget.
+                description: The name of the BackupTarget that has the backup.
                 maxLength: 253
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
@@ -699,41 +756,44 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: Restores a claim once, into any namespace. A user who may create
-          it can read all backups.
+        description: Restores a claim once, into any namespace. Its spec cannot be changed.
+          A user who may create a BackupRestore can read all backups.
         properties:
           spec:
             properties:
               allowVolumeModeChange:
-                description: The backup of a raw block volume may go into a claim that
-                  nodes mount.
+                description: Allows the backup of a raw block volume to be restored
+                  into a claim that nodes mount. The default is `false`.
                 type: boolean
               backup:
-                description: The id of a backup. The newest if absent.
+                description: The id of the backup to restore. The default is the newest
+                  backup.
                 pattern: ^[0-9a-f]{8,64}$
                 type: string
               claim:
-                description: NAMESPACE/NAME of the claim that was backed up.
+                description: The claim that was backed up, as `NAMESPACE/NAME`.
                 pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                 type: string
               cluster:
-                description: The cluster that has taken it, if several use the target.
+                description: The id of the cluster that took the backup. Use it to choose
+                  if several clusters share the target.
                 pattern: ^(unknown|[-0-9a-f]{8,36})$
                 type: string
               inPlace:
-                description: If that claim exists, replace its volume. The old one is
-                  kept under another claim.
+                description: Replaces the volume of the claim `into` if that claim exists.
+                  The old volume is kept under another claim. The default is `false`.
                 type: boolean
               into:
-                description: NAMESPACE/NAME of the claim that gets the data.
+                description: The claim that gets the data, as `NAMESPACE/NAME`.
                 pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                 type: string
               storageClassName:
-                description: Of a new claim. That of the original if absent.
+                description: The StorageClass of a new claim. The default is the class
+                  of the claim that was backed up.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               target:
-                description: The name of a BackupTarget.
+                description: The name of the BackupTarget that has the backup.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
             required:
@@ -790,52 +850,63 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: The backups of one claim in one target, for display. Changing or
-          deleting this object does nothing to them.
+        description: Lists the backups of one claim in one target. Holdfast writes this
+          object for display. Changing or deleting it does not affect the backups.
         properties:
           backups:
-            description: The newest 2,000, newest first.
+            description: The newest 2,000 backups, newest first.
             items:
               properties:
                 cluster:
+                  description: The id of the cluster that took the backup.
                   type: string
                 damaged:
-                  description: Some of its data are damaged or missing in the target.
+                  description: Whether some data of the backup are damaged or missing
+                    in the target.
                   type: boolean
                 dataBytes:
-                  description: What a restore writes, before compression and deduplication.
+                  description: The bytes that a restore writes, before compression and
+                    deduplication.
                   minimum: 0
                   type: integer
                 id:
+                  description: The id of the backup.
                   type: string
                 lostBlocks:
-                  description: Blocks of 4 KiB that no replica could read.
+                  description: The number of 4 KiB blocks that no replica could read
+                    when the backup was taken.
                   minimum: 0
                   type: integer
                 misdated:
-                  description: Its time contradicts its place in the order.
+                  description: Whether the backup's time contradicts the order in which
+                    the backups were taken.
                   type: boolean
                 schedule:
+                  description: The schedule that took the backup, if any.
                   type: string
                 sizeBytes:
-                  description: Of the volume.
+                  description: The size of the volume.
                   minimum: 0
                   type: integer
                 time:
-                  description: When its snapshot was taken.
+                  description: When the backup's snapshot was taken.
                   type: string
                 verifiedTime:
-                  description: All its data have been read from the target since then.
+                  description: All data of the backup have been read back from the target
+                    since this time.
                   type: string
               type: object
             type: array
           claim:
-            description: NAMESPACE/NAME, or the name of a volume that had no claim.
+            description: The claim as `NAMESPACE/NAME`, or the name of a volume that
+              had no claim.
             type: string
           count:
+            description: The number of backups.
             minimum: 0
             type: integer
           target:
+            description: The name of the BackupTarget.
             type: string
         type: object
     served: true
@@ -903,7 +974,7 @@ rules:
 - {apiGroups: [certificates.k8s.io], resources: [certificatesigningrequests], verbs: [create, get]}
 ---
 # Source: holdfast/templates/26-users.yaml
-# For users of the CLI, together with the Role holdfast-relay (docs/security.md).
+# For users of the CLI, together with the Role holdfast-relay (docs/tasks/security/grant-access.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -935,7 +1006,7 @@ rules:
 - {apiGroups: [""], resources: [configmaps], resourceNames: [holdfast-admissions], verbs: [get, patch]}
 ---
 # Source: holdfast/templates/26-users.yaml
-# For users of the CLI, together with the Role holdfast-relay (docs/security.md).
+# For users of the CLI, together with the Role holdfast-relay (docs/tasks/security/grant-access.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -1169,7 +1240,7 @@ rules:
 - {apiGroups: [apps], resources: [daemonsets], resourceNames: [holdfast-node, holdfast-devices], verbs: [get]}
 ---
 # Source: holdfast/templates/28-relay.yaml
-# Lets a user's `holdfast` reach the nodes through one of their pods (docs/operating.md). Any other command in
+# Lets a user's `holdfast` reach the nodes through one of their pods (docs/tasks/operate/connect.md). Any other command in
 # such a pod would be root on the node, so the last rule puts this role's users under the policy below.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -1305,7 +1376,7 @@ subjects:
 ---
 # Source: holdfast/templates/45-web.yaml
 # The web UI over TLS. It is available once a Secret holdfast-web of type kubernetes.io/tls exists
-# (docs/web.md).
+# (docs/tasks/operate/publish-web-ui.md).
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,4 +1,5 @@
 //! The problems that can be read from a cluster's state, each with its severity, cause and remedy.
+//! docs/reference/conditions.md is generated from them.
 
 use crate::cause::Cause;
 use serde::Serialize;
@@ -67,12 +68,13 @@ macro_rules! conditions {
 conditions! {
     NotStarted, Unknown, "Holdfast has not started",
         "Kubernetes cannot create or start Holdfast's pods, or they wait for each other.",
-        "Fix what the message names. `holdfast preflight` checks the nodes, and docs/install.md has \
-         the settings for each distribution.";
+        "Fix what the message names. `holdfast preflight` checks the nodes. For the settings of \
+         each distribution, see docs/tasks/install/distributions.md.";
     AccessDenied, Unknown, "you may not view the cluster",
         "Your user lacks a role binding, or your certificate has another role.",
         "On Kubernetes, ask for bindings to `holdfast-relay` and to `holdfast-observer` or \
-         `holdfast-administrator` (see docs/operating.md). Elsewhere, pass an observer's `--credentials`.";
+         `holdfast-administrator` (see docs/tasks/security/grant-access.md). Elsewhere, pass an \
+         observer's `--credentials`.";
     Unreachable, Unknown, "the cluster is unreachable",
         "No replicator is running at the endpoints, the network is blocked, or the credentials \
          belong to another cluster.",
@@ -113,7 +115,7 @@ conditions! {
          without Kubernetes. The node then renews its certificate by itself.";
     MetadataDiverged, InDanger, "a node's metadata differ from the leader's",
         "Two nodes have applied the same Raft log with different results, which is a bug.",
-        "Save `holdfast support`, stop any upgrade, and follow \"If nodes diverge\" in docs/upgrade.md.";
+        "Save `holdfast support`, and stop any upgrade. Then see docs/tasks/install/diverged.md.";
     NoInSyncReplica, InDanger, "no in-sync replica is reachable",
         "Every replica that has all acknowledged writes has failed or is on a node that is down.",
         "Bring back a node that `holdfast volume get VOLUME` marks with `*`. Do not wipe any of \
@@ -124,8 +126,8 @@ conditions! {
         "Bring back a node or disk that `holdfast volume get VOLUME` marks with `*`. If it is gone \
          permanently, run `holdfast volume salvage VOLUME`, which shows what would be lost.";
     BlocksUnreadable, InDanger, "blocks are unreadable, but a replica that is not in sync may have them",
-        "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
-         A replica that has left the ISR is kept, because it may have them intact.",
+        "No in-sync replica returns these blocks with a valid checksum, so reading them fails. A \
+         replica that is no longer in sync is kept, because it may have the blocks intact.",
         "First bring back the replica on NODE, and wait for its resync, which repairs the blocks \
          that it has. Do not wipe it. If it is gone permanently, or its resync cannot supply them, \
          restore the affected files, or run `holdfast volume accept-loss VOLUME --force`.";
@@ -141,8 +143,9 @@ conditions! {
          is reported until `holdfast volume scrub` finds them equal in a later attachment.",
         "Back up the data, then report this and attach an archive from `holdfast support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
-        "Its node was cut off from the replicas and the leader until its I/O timeout, was fenced, or \
-         its Holdfast daemons died; or all replicas lost unflushed writes to disk errors.",
+        "The volume's node was fenced, its Holdfast daemons died, or it was cut off from the \
+         replicas and the leader until the I/O timeout. A volume also fails if disk errors have \
+         cost all replicas their unflushed writes.",
         "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
          volume and attach it again.";
     DeviceLost, InDanger, "a device fails all I/O since its replicator restarted",
@@ -201,7 +204,8 @@ conditions! {
          the disk works. After 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and reconnect the disk. If the disk can be read, keep it: \
          `replicator pool verify` on NODE shows what is intact. Replace only a dead disk, with \
-         `holdfast node replace-disk NODE`.";
+         `holdfast node replace-disk NODE`. If the new disk has another path, follow \
+         docs/tasks/recover/replace-disk.md.";
     DiskBlank, Degraded, "a blank disk is in the place of a pool",
         "The node's disk was replaced or erased. Holdfast formats it only on request.",
         "If the old disk still works, put it back. Otherwise run `holdfast node replace-disk NODE`.";
@@ -219,13 +223,14 @@ conditions! {
         "Correct the pools of NODE in its configuration. To use a blank disk, run `holdfast pool \
          add NODE PATH`.";
     DiskUnreliable, Degraded, "a disk keeps failing",
-        "Its pool was reopened after several I/O errors. Until it has worked for a while it gets \
-         no new replicas, and after 5 minutes its replicas are rebuilt in other pools.",
+        "Its pool was reopened after several I/O errors. The pool gets no new replicas until it \
+         has worked for a while. After 5 minutes its replicas are rebuilt in other pools.",
         "Read the kernel log on NODE, and check the disk and its cable. Before you replace it, \
          run `holdfast pool drain NODE PATH`.";
     DiskStalled, Degraded, "a disk stalls",
-        "A request took seconds: the disk is retrying a bad sector, is being reset, or is starved by \
-         another user. Its replicas leave the ISR, and are resynced when it answers again.",
+        "A request took seconds: the disk is retrying a bad sector, is being reset, or is starved \
+         by another user. Its replicas stop being in sync, and are resynced when the disk answers \
+         again.",
         "Read the kernel log on NODE, and check the disk and its cable. If it stalls again, run \
          `holdfast pool drain NODE PATH`, and replace it.";
     DiskSlow, Degraded, "a disk is slow",
@@ -244,8 +249,8 @@ conditions! {
         "Start NODE or its replicator, repair its network, or put its disk into a new node. If the node \
          and its disk are gone permanently, run `holdfast node remove NODE --force`.";
     PodsNotMoved, Degraded, "a node is down and its pods were not moved",
-        "Another node could serve their volumes. A pod is pinned, has no controller or waits for its \
-         failover delay, or the failover controller does not work.",
+        "Another node could serve the volumes of these pods. Either the failover controller does \
+         not work, or a pod is pinned, has no controller or waits for its failover delay.",
         "If this lasts for more than a few seconds, run `holdfast why` with the claim, and read the \
          log of the container `controller` in the `holdfast-controller` pods.";
     NodeRejoining, Degraded, "a node is rejoining",
@@ -295,13 +300,13 @@ conditions! {
         "Check the `data_address` of NODE, and allow TCP to it from all nodes. Holdfast notices the \
          repair by itself.";
     LinkSlow, Degraded, "a link is slow",
-        "Within a zone, its round trip takes at least ten times as long as it used to, or as those to the \
-         other nodes. Every flush waits for it.",
+        "A round trip between two nodes of one zone takes at least ten times as long as it used \
+         to, or ten times as long as to the other nodes. Every flush waits for this link.",
         "Check the route to NODE, and what else uses its link. If the distance is intended, give the \
          nodes different `zones`.";
     LinkLossy, Degraded, "a link loses packets",
-        "It is not saturated, so a cable, a switch port or a wireless link is at fault. A flush whose \
-         packet is lost waits for TCP to send it again.",
+        "The link is not saturated, so a cable, a switch port or a wireless link is at fault. A \
+         flush whose packet is lost waits for TCP to send the packet again.",
         "Check the cables and switch ports of NODE and the other node; `ip -s link` counts errors.";
     DeadMount, Degraded, "a pod gets only I/O errors",
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
@@ -368,10 +373,10 @@ conditions! {
          its log says why it refuses NODE.";
     CaExpiring, Degraded, "the cluster's CA expires within 90 days",
         "Unlike the nodes' certificates, it is not renewed automatically.",
-        "Rotate it as docs/security.md describes, which does not pause I/O.";
+        "Rotate the CA, which does not pause I/O. See docs/tasks/security/rotate-ca.md.";
     NodeDrained, Degraded, "a node was drained and is still cordoned",
-        "It may be rebooted at any moment, so its replicas and its vote do not count, and the drain of \
-         another node may wait.",
+        "The node may be rebooted at any moment, so its replicas and its vote do not count. The \
+         drain of another node may therefore have to wait.",
         "When its maintenance is over, run `kubectl uncordon NODE`.";
     DeviceNotExpanded, Degraded, "a device is smaller than its volume",
         "The volume was expanded, and its node has not been told yet.",
@@ -385,18 +390,19 @@ conditions! {
         "If one more voter goes down, Raft loses its quorum and failover stops working.",
         "Do not restart or upgrade any node until the missing ones are back.";
     TwoVoters, Degraded, "the cluster has exactly two voters",
-        "A quorum of two needs both. The leader demotes one within seconds, which may then fail.",
+        "A quorum of two voters needs both of them. Within seconds the leader takes the vote from \
+         one node, and that node may then fail safely.",
         "Wait, or add a third node so that any one may fail.";
     MoveIncomplete, Degraded, "the move of a claim is not complete",
         "`holdfast claim move` is running, or was interrupted. Nothing else continues a move.",
         "If the command is no longer running, continue with `holdfast claim move CLAIM`, on any \
          machine, or add `--undo`.";
     ClaimStuck, Degraded, "a claim is not provisioned, expanded or modified",
-        "One of the causes under \"Claims\" in docs/troubleshooting.md.",
+        "One of the causes under \"Claims\" in docs/reference/errors.md.",
         "Run `holdfast why` with the claim. Its owner can write the Events that are quoted, so check \
          them before a drastic step.";
     PodStuck, Degraded, "a pod cannot mount its volumes",
-        "One of the causes under \"Pods\" in docs/troubleshooting.md.",
+        "One of the causes under \"Pods\" in docs/reference/errors.md.",
         "Run `holdfast why` with the pod. Its owner can write the Events that are quoted, so check \
          them before a drastic step.";
 }

@@ -1,4 +1,5 @@
-//! How long a failover takes on a Kubernetes cluster, and the flags that shorten it (docs/failover.md).
+//! How long a failover takes on a Kubernetes cluster, and the flags that shorten it
+//! (docs/tasks/operate/shorten-failover.md).
 //!
 //! The times are estimates for a small database whose image is on every node. They are advice, and never
 //! make a cluster unhealthy.

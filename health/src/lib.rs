@@ -27,6 +27,8 @@ pub mod moves;
 mod observation;
 mod observer;
 mod paths;
+#[cfg(test)]
+mod reference;
 mod resolver;
 pub mod restores;
 mod roots;

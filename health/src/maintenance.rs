@@ -1,5 +1,5 @@
 //! Decides whether a node may be stopped on purpose, for a drain or an update
-//! (docs/decisions/0090-safe-maintenance.md).
+//! (docs/internals/decisions/upgrades.md).
 //!
 //! The leader's record alone is not enough: it shows a node as up, and its replicas as in sync, for
 //! some seconds after the node has stopped. Another node therefore counts only if it has responded

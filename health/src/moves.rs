@@ -1,4 +1,5 @@
-//! The part of the state of `holdfast claim move` that a diagnosis reads (decision 136).
+//! The part of the state of `holdfast claim move` that a diagnosis reads
+//! (docs/internals/decisions/switching.md).
 
 use crate::condition::Condition;
 use crate::finding::Finding;

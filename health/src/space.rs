@@ -1,4 +1,4 @@
-//! The space that each volume and snapshot occupies (docs/decisions/0083-space-and-deleted-volumes.md).
+//! The space that each volume and snapshot occupies (docs/internals/decisions/free-space.md).
 
 use client::api::{PoolStatistics, ReplicaStatistics, Statistics, Usage};
 use serde::Serialize;

@@ -1,5 +1,5 @@
 //! The troubleshooting table for errors and Events. `holdfast why` answers from it, and
-//! docs/troubleshooting.md is generated from it together with the conditions in `condition.rs`.
+//! docs/reference/errors.md is generated from it.
 
 use crate::cause::Cause;
 use types::ErrorCode;
@@ -38,7 +38,8 @@ const CLAIMS: &[Cause] = &[
         "a mount option is rejected",
         "`mountOptions` in the StorageClass contains a typo, or an option that the kernel does \
          not support.",
-        "Recreate the StorageClass without that option. docs/csi.md lists the supported ones.",
+        "Recreate the StorageClass without that option. For the supported options, see \
+         docs/reference/csi.md.",
     )
     .codes(&[ErrorCode::InvalidMountOption]),
     Cause::new(
@@ -142,8 +143,8 @@ const PODS: &[Cause] = &[
     ATTACHED_NODE_DOWN,
     Cause::new(
         "a pod gets I/O errors",
-        "Its device has failed or is gone. The node was cut off from the replicas and the leader \
-         until its I/O timeout, was fenced, or its Holdfast daemons died.",
+        "The volume's device has failed or is gone. The node was fenced, its Holdfast daemons \
+         died, or it was cut off from the replicas and the leader until the I/O timeout.",
         "Usually nothing: once an in-sync replica is reachable, the failover controller deletes \
          the pod so that it is recreated. Delete the pod yourself if it has no controller or \
          failover is disabled for it.",
@@ -255,7 +256,8 @@ const PODS: &[Cause] = &[
     .codes(&[ErrorCode::VolumeMigrating]),
     Cause::new(
         "a live migration is refused",
-        "Its target cannot reach the data port of a replica. The virtual machine stays where it is.",
+        "The node that the virtual machine is to move to cannot reach the data port of a replica. \
+         The virtual machine stays where it is.",
         "Repair the data path that `holdfast status` names, or migrate to another node.",
     )
     .codes(&[ErrorCode::DataPathBroken]),
@@ -277,7 +279,7 @@ const PODS: &[Cause] = &[
         "`holdfast failovers` shows which step was slow: the replicas (SEALED), the failover \
          controller (POD DELETED), or the scheduler and kubelet (ATTACHED). Time after FIRST \
          WRITE is the application's own recovery.",
-        "See docs/failover.md for what each step depends on.",
+        "See docs/tasks/operate/shorten-failover.md.",
     ),
 ];
 
@@ -375,7 +377,7 @@ const NODES: &[Cause] = &[
         "They belong to another cluster than ConfigMap `holdfast-registry`. Either the disk is the \
          wrong one, or nodes with blank disks formed a new cluster before this node came back.",
         "Check the node's entry in the chart value `pools`. To return to the pool's cluster, \
-         follow \"Kubernetes was rebuilt\" in docs/recovery.md.",
+         see docs/tasks/recover/rebuilt-kubernetes.md.",
     )
     .codes(&[ErrorCode::RegistryMismatch]),
     Cause::new(
@@ -397,8 +399,9 @@ const NODES: &[Cause] = &[
     .codes(&[ErrorCode::RaftLogOutOfSpace]),
     Cause::new(
         "a replicator restarted, with a `DaemonCrashed` event",
-        "One of its threads was hung for 10 s, or was blocked for the I/O timeout on the disk of the data \
-         directory, which a `ThreadStalled` event precedes. Or the event names a panic.",
+        "The replicator panicked, which the event then says, or one of its threads was hung for \
+         10 s. It also restarts if a thread waits for the disk of the data directory until the \
+         I/O timeout. In that case a `ThreadStalled` event comes first.",
         "Report a panic as a bug. Otherwise no action is needed the first time. If the disk causes it repeatedly, replace the disk \
          or the node.",
     )
@@ -462,7 +465,8 @@ const REQUESTS: &[Cause] = &[
         "The caller's role does not permit this request. A node's certificate and its Unix socket \
          grant no administration.",
         "On Kubernetes, run `holdfast` on your own machine as a user with the role \
-         `holdfast-administrator` (see docs/operating.md). Elsewhere, pass an administrator's `--credentials`.",
+         `holdfast-administrator` (see docs/tasks/security/grant-access.md). Elsewhere, pass an \
+         administrator's `--credentials`.",
     )
     .codes(&[ErrorCode::PermissionDenied]),
     NOT_FOUND,
@@ -527,7 +531,7 @@ pub const NO_CONSUMER: Cause = Cause::new(
 );
 pub const AWAITS_RESTORE: Cause = Cause::new(
     "a claim with a BackupSource stays `Pending`",
-    "It is being restored, or its target has not said yet whether it has a backup.",
+    "The claim is being restored, or its target has not said yet whether the claim has a backup.",
     "Wait, or fix what the message names; the restore then continues by itself. Do not remove the \
      claim's `dataSourceRef`, or it starts empty although it may have a backup.",
 );
@@ -580,9 +584,10 @@ pub const FOLLOWS_VOLUME: Cause = Cause::new(
 );
 pub const FAILOVER_HELD: Cause = Cause::new(
     "a pod on a node that is down is not moved",
-    "The pod keeps its volumes, and pauses until the node returns. It has no controller, has a \
-     failover delay, is annotated `holdfast.dev/failover: \"disabled\"`, cannot run on another \
-     node, or failed over less than a minute ago; or more than a minority of the nodes are down.",
+    "The pod keeps its volumes, and pauses until the node returns. A pod stays if it has no \
+     controller, has a failover delay, is annotated `holdfast.dev/failover: \"disabled\"`, cannot \
+     run on another node, or failed over less than a minute ago. No pod moves while more than a \
+     minority of the nodes are down.",
     "Read the Event, which names the reason. To move the pod regardless, delete it with `--force`.",
 )
 .codes(&[ErrorCode::FailoverBlocked, ErrorCode::FailoverRefused]);
@@ -591,7 +596,7 @@ pub const NOT_REPLACED: Cause = Cause::new(
     "Only the pod's controller or operator can recreate it. An operator that ran on the same node \
      must first start elsewhere and wait for its leader lease to expire.",
     "If this lasts for more than a minute, delete the operator's pod on NODE, and check that its \
-     replacement runs. See docs/operators.md.",
+     replacement runs. See docs/tasks/volumes/operators.md.",
 );
 pub const CANNOT_FAIL_OVER: Cause = Cause::new(
     "a new pod gets a warning about its failover",
@@ -657,7 +662,7 @@ pub const SCHEDULE_FAILS: Cause = Cause::new(
 );
 pub const NO_STATUS: Cause = Cause::new(
     "a schedule or a BackupTarget has no state",
-    "The controllers give it one within seconds.",
+    "The controllers normally set the state within seconds.",
     "Check that the `holdfast-controller` pods are running.",
 );
 pub const UNKNOWN: Cause = Cause::new(

@@ -109,15 +109,17 @@ pub struct Settings {
     /// pool init`. With `none` the node stores no replicas, but votes and attaches volumes
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
-    /// Several pools, instead of or in addition to --pool. All but the first use the ports from 30
-    /// above that of --data-address. In the file: [[pools]] path = "/dev/sdb", and optionally
-    /// priority_io, and mode = "cordoned" or "draining"
+    /// Several pools, instead of or in addition to --pool. The first pool uses the port of
+    /// --data-address, and the ports of the other pools start 30 above that port. In the file, each
+    /// pool is a table `[[pools]]` with a `path`. It may also have a `priority_io`, and a `mode` of
+    /// `cordoned` or `draining`
     #[arg(long, value_name = "PATH[=CLASS]", value_delimiter = ',')]
     pub pools: Option<Vec<PoolSetting>>,
-    /// The initial Raft voters, including this node, e.g. 1=10.0.0.1:7420,2=10.0.0.2:7420. Use the
-    /// same list on each of them; more than half must have a pool. A node that joins later lists existing nodes and omits itself.
-    /// Without a list, the node forms a single-node cluster. In the file: [[peers]] node = 1,
-    /// control_address = "10.0.0.1:7420"
+    /// The initial Raft voters, including this node, such as `1=10.0.0.1:7420,2=10.0.0.2:7420`. Use
+    /// the same list on each of these nodes. More than half of them must have a pool. A node that
+    /// joins later lists existing nodes and omits itself. Without a list, the node forms a
+    /// single-node cluster. In the file, each peer is a table `[[peers]]` with a `node` and a
+    /// `control_address`
     #[arg(long, value_name = "NODE=IP:PORT", value_delimiter = ',', value_parser = parse_peer)]
     pub peers: Option<Vec<PeerSetting>>,
     /// Class of this node's pools, for volumes that request one: high, medium or low
@@ -151,14 +153,15 @@ pub struct Settings {
     #[arg(long, value_name = "SECONDS")]
     pub replace_after_seconds: Option<u64>,
     /// Move replicas out of pools that are nearly full, and to pools that have much less than their
-    /// share. The leader's value applies, as for the next two [default: true]
+    /// share. The leader's value applies [default: true]
     #[arg(long, value_name = "BOOL")]
     pub rebalance_pools: Option<bool>,
-    /// Move a replica to the node that uses its volume, if that node has none [default: true]
+    /// Move a replica to the node that uses its volume, if that node has none. The leader's value
+    /// applies [default: true]
     #[arg(long, value_name = "BOOL")]
     pub rebalance_locality: Option<bool>,
-    /// How long a new node or pool, or a volume without a local replica, waits for such moves, 1 to
-    /// 2592000 [default: 300]
+    /// How long to wait before replicas move to a new node, to a new pool, or to the node that uses
+    /// their volume, 1 to 2592000. The leader's value applies [default: 300]
     #[arg(long, value_name = "SECONDS")]
     pub rebalance_after_seconds: Option<u64>,
     /// Finalize an upgrade once all nodes have run the new release and been healthy for this long.
@@ -182,7 +185,8 @@ pub struct Settings {
     /// [default: auto]
     #[arg(long, value_name = "NAME")]
     pub frontend: Option<String>,
-    /// Ignored. Accepted so that configurations of 0.4.0 still start (decision 16)
+    /// Ignored. Accepted so that configurations of 0.4.0 still start
+    /// (docs/internals/decisions/front-ends.md)
     #[arg(long, value_name = "NUMBER", hide = true)]
     pub nbd_connections: Option<u64>,
     /// Days over which the scrub verifies all replicas of a volume that is attached to this node, 1
@@ -193,7 +197,8 @@ pub struct Settings {
     /// [default: 96]
     #[arg(long, value_name = "MIB")]
     pub buffer_mib: Option<u64>,
-    /// Ignored. Accepted so that configurations of 0.4.0 still start (decision 111)
+    /// Ignored. Accepted so that configurations of 0.4.0 still start
+    /// (docs/internals/decisions/certificates.md)
     #[arg(long, value_name = "BOOL", hide = true)]
     pub kernel_tls: Option<bool>,
     /// Log level: error, warn, info, debug, trace, or per module, e.g. info,raft=debug

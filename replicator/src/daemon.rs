@@ -285,7 +285,7 @@ fn credentials(config: &Config) -> Result<Option<Credentials>, DaemonError> {
     let expected = usual.exists() || credentials::enrolment::is_enrolled(&usual);
     let Some(path) = config.credentials.clone().or_else(|| expected.then_some(usual)) else {
         tracing::warn!(
-            "no credentials are configured: anyone who can reach {} or {} can read and write every volume; see docs/security.md",
+            "no credentials are configured: anyone who can reach {} or {} can read and write every volume; see docs/tasks/security/without-kubernetes.md",
             config.control_address,
             config.data_address
         );

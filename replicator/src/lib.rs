@@ -5,6 +5,7 @@
 // Bugs can be planted in the simulator's builds only.
 const _: () = assert!(!types::plant::ENABLED, "the daemon must not be built with planted bugs");
 
+pub mod arguments;
 pub mod config;
 mod crash_reason;
 pub mod daemon;

@@ -1,7 +1,8 @@
 //! `replicator`: the daemon of one node, and the commands that prepare and read its pool.
 #![forbid(unsafe_code)]
 
-use clap::{Parser, Subcommand};
+use clap::Parser as _;
+use replicator::arguments::{Action, Arguments, PoolAction};
 use replicator::config::{Config, ConfigError, Settings, parse_cluster};
 use replicator::daemon;
 use replicator::diagnostics::RECENT_LOG;
@@ -13,74 +14,8 @@ use tracing_subscriber::fmt::writer::MakeWriterExt as _;
 use types::PoolId;
 use uuid::Uuid;
 
-/// The storage daemon of a Holdfast node.
-///
-/// Every node of a Holdfast cluster runs one. It stores volume replicas in its pools (disks or
-/// files), agrees with the other nodes through Raft on which node may write each volume, and serves
-/// the volumes attached to this node as block devices. It shuts down cleanly on SIGTERM.
-///
-/// Initialize the pool once with `replicator pool init --pool /dev/DISK --cluster UUID`, then run
-/// `replicator --config FILE`. The file is TOML; its keys are the names of the flags below with `_`
-/// for `-`. Flags override the file.
-#[derive(Debug, Parser)]
-#[command(name = "replicator", version = metadata::RELEASE, args_conflicts_with_subcommands = true)]
-struct Cli {
-    #[command(subcommand)]
-    command: Option<Action>,
-    /// Configuration file (TOML)
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
-    #[command(flatten)]
-    settings: Settings,
-}
-
-#[derive(Debug, Subcommand)]
-enum Action {
-    /// Initialize, inspect, export or erase a pool while the daemon is not running
-    #[command(subcommand)]
-    Pool(PoolAction),
-    /// Check that this node has what Holdfast needs, and say how to fix what it lacks
-    Preflight(replicator::preflight::Options),
-}
-
-#[derive(Debug, Subcommand)]
-enum PoolAction {
-    #[command(flatten)]
-    Offline(replicator::offline::Tool),
-    /// Initialize a disk, partition, loop device or file as a pool
-    ///
-    /// Writes Holdfast's on-disk layout. A device that already contains data is rejected unless
-    /// --force is given.
-    Init {
-        /// The device or file
-        #[arg(long, value_name = "PATH")]
-        pool: PathBuf,
-        /// UUID of the cluster that the pool will belong to
-        #[arg(long, value_name = "UUID")]
-        cluster: String,
-        /// Overwrite existing data on the device
-        #[arg(long)]
-        force: bool,
-        /// Do nothing if the device is already a pool of this cluster
-        #[arg(long, conflicts_with = "force")]
-        if_needed: bool,
-    },
-    /// Erase a pool of this cluster
-    ///
-    /// Erases its metadata, wrapped keys and partition table, but does not overwrite the data blocks.
-    /// A device that is not a pool of this cluster is left untouched.
-    Wipe {
-        /// The device or file
-        #[arg(long, value_name = "PATH")]
-        pool: PathBuf,
-        /// UUID of the cluster that the pool belongs to
-        #[arg(long, value_name = "UUID")]
-        cluster: String,
-    },
-}
-
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let cli = Arguments::parse();
     let result = match cli.command {
         Some(Action::Pool(PoolAction::Init { pool, cluster, force, if_needed })) => {
             init_pool(&pool, &cluster, force, if_needed)

@@ -1,5 +1,6 @@
-//! The sweep of docs/reliability.md for the data directory: each of its files becomes unreadable, and
-//! has a bit flipped, before a restart. In these clusters no quorum could give the node a new log.
+//! The sweep of docs/internals/tests/damage.md for the data directory: each of its files becomes
+//! unreadable, and has a bit flipped, before a restart. In these clusters no quorum could give the
+//! node a new log.
 
 use crate::common::{Cluster, nbd, until, volume_of};
 use client::api::{CreateVolumeRequest, EventKind};

@@ -97,8 +97,8 @@ async fn returning_replica_copies_only_what_differs() {
     );
 }
 
-/// Dirty bitmaps (docs/decisions/tuning.md), with real stores and sockets. Sync points are not
-/// observable, so each round waits longer for two of them to pass.
+/// Dirty bitmaps (docs/internals/decisions/resync.md), with real stores and sockets. Sync points
+/// are not observable, so each round waits longer for two of them to pass.
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_before_a_sync_point_are_not_compared_after_a_crash() {
     let mut cluster = DataNodes::new(2).await;

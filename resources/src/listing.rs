@@ -10,8 +10,10 @@ use serde::{Deserialize, Serialize};
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupListing")]
 #[kube(no_spec)]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(doc = "The backups of one claim in one target, for display. \
-    Changing or deleting this object does nothing to them.")]
+#[kube(
+    doc = "Lists the backups of one claim in one target. Holdfast writes this object for display. \
+    Changing or deleting it does not affect the backups."
+)]
 #[kube(
     printcolumn(name = "Target", type_ = "string", json_path = ".target"),
     printcolumn(name = "Claim", type_ = "string", json_path = ".claim"),
@@ -21,11 +23,13 @@ use serde::{Deserialize, Serialize};
 )]
 #[serde(default)]
 pub struct ListingSpec {
+    /// The name of the BackupTarget.
     pub target: String,
-    /// NAMESPACE/NAME, or the name of a volume that had no claim.
+    /// The claim as `NAMESPACE/NAME`, or the name of a volume that had no claim.
     pub claim: String,
+    /// The number of backups.
     pub count: usize,
-    /// The newest 2,000, newest first.
+    /// The newest 2,000 backups, newest first.
     #[serde(deserialize_with = "or_default")]
     pub backups: Vec<ListedBackup>,
 }
@@ -33,33 +37,36 @@ pub struct ListingSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ListedBackup {
+    /// The id of the backup.
     #[serde(default)]
     pub id: String,
-    /// When its snapshot was taken.
+    /// When the backup's snapshot was taken.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub time: Option<Timestamp>,
-    /// Of the volume.
+    /// The size of the volume.
     #[serde(default)]
     pub size_bytes: u64,
-    /// What a restore writes, before compression and deduplication.
+    /// The bytes that a restore writes, before compression and deduplication.
     #[serde(default)]
     pub data_bytes: u64,
+    /// The schedule that took the backup, if any.
     #[serde(default, skip_serializing_if = "is_default")]
     pub schedule: String,
+    /// The id of the cluster that took the backup.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cluster: String,
-    /// All its data have been read from the target since then.
+    /// All data of the backup have been read back from the target since this time.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub verified_time: Option<Timestamp>,
-    /// Its time contradicts its place in the order.
+    /// Whether the backup's time contradicts the order in which the backups were taken.
     #[serde(default, skip_serializing_if = "is_default")]
     pub misdated: bool,
-    /// Some of its data are damaged or missing in the target.
+    /// Whether some data of the backup are damaged or missing in the target.
     #[serde(default, skip_serializing_if = "is_default")]
     pub damaged: bool,
-    /// Blocks of 4 KiB that no replica could read.
+    /// The number of 4 KiB blocks that no replica could read when the backup was taken.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost_blocks: usize,
 }

@@ -16,22 +16,26 @@ const CLUSTER_ID: &str = "^(unknown|[-0-9a-f]{8,36})$";
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupSource")]
 #[kube(namespaced, status = "SourceStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(doc = "The dataSourceRef of a claim that is restored from a backup of the same namespace. \
-    A claim without a backup starts empty, unless the source names another claim, a backup or a cluster.")]
+#[kube(
+    doc = "Restores a new claim from a backup of the same namespace. The claim names this object in \
+    its `dataSourceRef`. If there is no backup, the claim starts empty. It never starts empty if this \
+    object names another claim, a backup or a cluster."
+)]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {
-    /// The name of a BackupTarget.
+    /// The name of the BackupTarget that has the backup.
     #[schemars(length(max = 253), pattern(NAME))]
     pub target: String,
-    /// The claim that was backed up. The new claim's name if absent.
+    /// The name of the claim that was backed up. The default is the name of the new claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 253), pattern(NAME))]
     pub claim: Option<String>,
-    /// The id of a backup. The newest if absent.
+    /// The id of the backup to restore. The default is the newest backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(BACKUP_ID))]
     pub backup: Option<String>,
-    /// The cluster that has taken it, if several use the target.
+    /// The id of the cluster that took the backup. Use it to choose if several clusters share the
+    /// target.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(CLUSTER_ID))]
     pub cluster: Option<String>,
@@ -56,9 +60,8 @@ pub struct SourceStatus {
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupRestore")]
 #[kube(status = "RestoreStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(
-    doc = "Restores a claim once, into any namespace. A user who may create it can read all backups."
-)]
+#[kube(doc = "Restores a claim once, into any namespace. Its spec cannot be changed. \
+    A user who may create a BackupRestore can read all backups.")]
 #[kube(
     printcolumn(name = "Into", type_ = "string", json_path = ".spec.into"),
     printcolumn(name = "Phase", type_ = "string", json_path = ".status.phase"),
@@ -71,30 +74,33 @@ pub struct SourceStatus {
     { "rule": "self == oldSelf", "message": "a restore cannot be changed; create another" }
 ]))]
 pub struct RestoreSpec {
-    /// The name of a BackupTarget.
+    /// The name of the BackupTarget that has the backup.
     #[schemars(pattern(NAME))]
     pub target: String,
-    /// NAMESPACE/NAME of the claim that was backed up.
+    /// The claim that was backed up, as `NAMESPACE/NAME`.
     #[schemars(pattern(FULL_NAME))]
     pub claim: String,
-    /// The id of a backup. The newest if absent.
+    /// The id of the backup to restore. The default is the newest backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(BACKUP_ID))]
     pub backup: Option<String>,
-    /// The cluster that has taken it, if several use the target.
+    /// The id of the cluster that took the backup. Use it to choose if several clusters share the
+    /// target.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(CLUSTER_ID))]
     pub cluster: Option<String>,
-    /// NAMESPACE/NAME of the claim that gets the data.
+    /// The claim that gets the data, as `NAMESPACE/NAME`.
     #[schemars(pattern(FULL_NAME))]
     pub into: String,
-    /// If that claim exists, replace its volume. The old one is kept under another claim.
+    /// Replaces the volume of the claim `into` if that claim exists. The old volume is kept under
+    /// another claim. The default is `false`.
     #[serde(default)]
     pub in_place: bool,
-    /// The backup of a raw block volume may go into a claim that nodes mount.
+    /// Allows the backup of a raw block volume to be restored into a claim that nodes mount. The
+    /// default is `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_volume_mode_change: bool,
-    /// Of a new claim. That of the original if absent.
+    /// The StorageClass of a new claim. The default is the class of the claim that was backed up.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(NAME))]
     pub storage_class_name: Option<String>,

@@ -15,8 +15,10 @@ const AGE: &str = "^[0-9]{1,6}[mhdw]$";
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupSchedule")]
 #[kube(status = "ScheduleStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(doc = "Takes backups of claims. It also runs when it is created or changed, \
-    and when its annotation holdfast.dev/run-now gets a new value.")]
+#[kube(
+    doc = "Takes backups of claims on a schedule. The schedule also runs when it is created or \
+    changed, and when its annotation `holdfast.dev/run-now` gets a new value."
+)]
 #[kube(
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Time zone", type_ = "string", json_path = ".spec.timeZone", priority = 1),
@@ -38,18 +40,21 @@ const AGE: &str = "^[0-9]{1,6}[mhdw]$";
 pub struct BackupScheduleSpec {
     #[serde(flatten)]
     pub common: ScheduleSpec,
-    /// The name of a BackupTarget.
+    /// The name of the BackupTarget that stores the backups. A schedule never backs up the claim that
+    /// stores its own backups. A schedule without a selector also skips the claims of all other targets.
     #[schemars(pattern(NAME))]
     pub target: String,
-    /// The most that is read per second for each group of claims.
+    /// The most bytes that are read per second for each group of claims, such as `20Mi`. The unit is
+    /// `Ki`, `Mi` or `Gi`. By default there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern("^[1-9][0-9]{0,5}(Ki|Mi|Gi)$"))]
     pub bandwidth_limit: Option<String>,
-    /// How many groups of claims are backed up at a time. 3 if absent.
+    /// How many groups of claims are backed up at a time. The default is 3.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1, max = 32))]
     pub concurrency: Option<usize>,
-    /// What either rule keeps of a volume stays. Without it, nothing is deleted.
+    /// Which backups of each volume to keep. A backup is kept if `keepLast` or `keepWithin` keeps it.
+    /// Without `retention`, the schedule deletes nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<RetentionSpec>,
 }
@@ -58,8 +63,10 @@ pub struct BackupScheduleSpec {
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "SnapshotSchedule")]
 #[kube(status = "ScheduleStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(doc = "Takes snapshots of claims. It also runs when it is created or changed, \
-    and when its annotation holdfast.dev/run-now gets a new value.")]
+#[kube(
+    doc = "Takes snapshots of claims on a schedule. The schedule also runs when it is created or \
+    changed, and when its annotation `holdfast.dev/run-now` gets a new value."
+)]
 #[kube(
     printcolumn(name = "Schedule", type_ = "string", json_path = ".spec.schedule"),
     printcolumn(name = "Time zone", type_ = "string", json_path = ".spec.timeZone", priority = 1),
@@ -75,11 +82,13 @@ pub struct BackupScheduleSpec {
 pub struct SnapshotScheduleSpec {
     #[serde(flatten)]
     pub common: ScheduleSpec,
-    /// How long the snapshots outlive their volume, such as 7d. Forever if absent.
+    /// How long the snapshots are kept after their volume is deleted, such as `7d`. The unit is `m`,
+    /// `h`, `d` or `w`. By default they are kept forever.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(AGE))]
     pub keep_after_deletion: Option<String>,
-    /// What either rule keeps of a volume stays.
+    /// Which snapshots of each volume to keep. Set `keepLast`, `keepWithin` or both. A snapshot is
+    /// kept if either rule keeps it.
     pub retention: RetentionSpec,
 }
 
@@ -87,18 +96,21 @@ pub struct SnapshotScheduleSpec {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ScheduleSpec {
-    /// A cron line.
+    /// When the schedule runs: a cron expression with five fields, or `@hourly`, `@daily`, `@weekly`
+    /// or `@monthly`.
     #[schemars(pattern(r"^(@(hourly|daily|weekly|monthly)|\S+( +\S+){4})$"))]
     pub schedule: String,
-    /// That of the cron line, such as Europe/Berlin. UTC if absent.
+    /// The time zone of `schedule`, such as `Europe/Berlin`. The default is UTC.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub time_zone: Option<String>,
+    /// Stops the schedule while it is `true`. The default is `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub suspend: bool,
-    /// All if empty.
+    /// The namespaces whose claims the schedule selects. By default it selects from all namespaces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub namespaces: Vec<String>,
-    /// The labels of the claims. All claims if empty.
+    /// Selects claims by their labels. By default all claims are selected. Selected claims that share
+    /// a pod form a group, and the snapshots of a group are taken at one moment.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(schema_with = "label_selector")]
     pub selector: LabelSelector,
@@ -108,10 +120,12 @@ pub struct ScheduleSpec {
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("minProperties" = 1))]
 pub struct RetentionSpec {
+    /// Keeps this many of the newest backups or snapshots.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub keep_last: Option<u64>,
-    /// Counted back from the newest, such as 30d.
+    /// Keeps the backups or snapshots that are at most this much older than the newest, such as
+    /// `30d`. The unit is `m`, `h`, `d` or `w`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(AGE))]
     pub keep_within: Option<String>,

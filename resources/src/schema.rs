@@ -19,16 +19,29 @@ pub fn label_selector(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",
         "properties": {
-            "matchLabels": { "type": "object", "additionalProperties": { "type": "string" } },
+            "matchLabels": {
+                "description": "Labels that an object must all have.",
+                "type": "object",
+                "additionalProperties": { "type": "string" },
+            },
             "matchExpressions": {
+                "description": "Requirements that an object's labels must all meet.",
                 "type": "array",
                 "items": {
                     "type": "object",
                     "required": ["key", "operator"],
                     "properties": {
-                        "key": { "type": "string" },
-                        "operator": { "type": "string", "enum": ["In", "NotIn", "Exists", "DoesNotExist"] },
-                        "values": { "type": "array", "items": { "type": "string" } },
+                        "key": { "description": "The key of the label.", "type": "string" },
+                        "operator": {
+                            "description": "How the label is tested.",
+                            "type": "string",
+                            "enum": ["In", "NotIn", "Exists", "DoesNotExist"],
+                        },
+                        "values": {
+                            "description": "The values for `In` and `NotIn`.",
+                            "type": "array",
+                            "items": { "type": "string" },
+                        },
                     },
                 },
             },

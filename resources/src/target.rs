@@ -11,9 +11,8 @@ use serde::{Deserialize, Serialize};
 #[kube(group = "holdfast.dev", version = "v1alpha1", kind = "BackupTarget")]
 #[kube(status = "TargetStatus")]
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
-#[kube(
-    doc = "A restic repository in S3 or in a directory. Deleting this object deletes no backup."
-)]
+#[kube(doc = "A place for backups: a restic repository in S3 or in a directory. \
+    Deleting this object deletes no backup.")]
 #[kube(
     printcolumn(name = "URL", type_ = "string", json_path = ".spec.url"),
     printcolumn(name = "State", type_ = "string", json_path = ".status.state"),
@@ -32,19 +31,23 @@ use serde::{Deserialize, Serialize};
     { "rule": "has(self.url) != has(self.directory)", "message": "set either url or directory" }
 ]))]
 pub struct TargetSpec {
+    /// The S3 bucket, as `s3:https://HOST/BUCKET/PREFIX`, or as `s3://BUCKET/PREFIX` on AWS. The first
+    /// form may also use `http` or a port. Set either `url` or `directory`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(description = "s3:https://HOST/BUCKET/PREFIX")]
     #[schemars(pattern("^s3:(https?://[^/]+/|//)[^/]+"))]
     pub url: Option<String>,
-    /// A volume as in a pod, which user 65532 may write.
+    /// A directory instead of a bucket. Set either `nfs` or `persistentVolumeClaim` in it. User 65532
+    /// must be able to write the directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<Directory>,
-    /// The labels of the namespaces whose BackupSources may restore from it. All namespaces if empty.
+    /// Selects the namespaces whose BackupSources may restore from this target. By default, all
+    /// namespaces may. The selector does not restrict an administrator's restores.
     #[serde(default, skip_serializing_if = "is_default")]
     #[schemars(schema_with = "label_selector")]
     pub restore_namespace_selector: Option<LabelSelector>,
-    /// A Secret in Holdfast's namespace with `key`, and for S3 AWS_ACCESS_KEY_ID and
-    /// AWS_SECRET_ACCESS_KEY.
+    /// The name of a Secret in Holdfast's namespace. Its entry `key` encrypts the backups. For S3, the
+    /// Secret also needs `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. It may have `AWS_REGION`, and
+    /// `CA_CERTIFICATE` for a private CA.
     #[schemars(pattern(NAME))]
     pub secret_name: String,
 }
@@ -60,8 +63,10 @@ impl TargetSpec {
 #[serde(rename_all = "camelCase")]
 #[schemars(extend("minProperties" = 1, "maxProperties" = 1))]
 pub struct Directory {
+    /// A directory on an NFS server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nfs: Option<NfsDirectory>,
+    /// The volume of a claim.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub persistent_volume_claim: Option<ClaimDirectory>,
 }
@@ -69,7 +74,9 @@ pub struct Directory {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct NfsDirectory {
+    /// The host name or address of the NFS server.
     pub server: String,
+    /// The absolute path of the directory on the server.
     #[schemars(pattern("^/"))]
     pub path: String,
 }
@@ -77,6 +84,7 @@ pub struct NfsDirectory {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ClaimDirectory {
+    /// The name of a claim in Holdfast's namespace.
     #[schemars(length(min = 1))]
     pub claim_name: String,
 }

@@ -8,19 +8,11 @@ fn stored<K: DeserializeOwned>(spec: Value, status: Value) -> serde_json::Result
     serde_json::from_value(json!({ "metadata": { "name": "a" }, "spec": spec, "status": status }))
 }
 
+/// After a change, also run `deploy/kubernetes/generate > deploy/kubernetes/holdfast.yaml`.
 #[test]
-fn chart_has_the_current_definitions() {
-    let chart = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes/chart");
-    let path = format!("{chart}/files/definitions.json");
+fn file_of_definitions_matches_its_source() {
     let generated = serde_json::to_string_pretty(&definitions()).unwrap() + "\n";
-    if std::env::var_os("HOLDFAST_WRITE_DEFINITIONS").is_some() {
-        std::fs::write(&path, &generated).unwrap();
-    }
-    assert!(
-        std::fs::read_to_string(&path).unwrap() == generated,
-        "run `HOLDFAST_WRITE_DEFINITIONS=1 make one TEST=current_definitions`, and then \
-         `deploy/kubernetes/generate > deploy/kubernetes/holdfast.yaml`"
-    );
+    reference::compare_or_bless("deploy/kubernetes/chart/files/definitions.json", &generated);
 }
 
 #[test]

@@ -1,5 +1,5 @@
 # The claims for `scripts/conformance shared`. It has no TopologyKeys, with which the suite would find no two nodes to share a volume.
-# docs/csi.md says why it leaves out `block`.
+# docs/internals/conformance.md says why it leaves out `block`.
 StorageClass: {FromExistingClassName: conformance}
 SnapshotClass: {FromName: true}
 DriverInfo:

@@ -45,7 +45,8 @@ pub struct UploadArguments {
 struct Common {
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Read all data, both of the volumes and in the target. Otherwise that is spread over a month.
+    /// Read all data of the volumes, and all data in the target. Without this option, that reading is
+    /// spread over a month.
     #[arg(long)]
     full: bool,
     /// Create a repository if there is none, even if the target has had one.

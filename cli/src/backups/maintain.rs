@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 pub struct ListArguments {
     /// List only the backups of this volume or claim (NAMESPACE/NAME).
     name: Option<String>,
-    /// A target without a repository has no backups, rather than being an error.
+    /// Treat a target without a repository as empty, instead of failing.
     #[arg(long, hide = true)]
     may_be_new: bool,
     #[command(flatten)]
@@ -85,10 +85,11 @@ pub struct CheckArguments {
     /// Only test the target: write, read a range, list, delete, and try the key.
     #[arg(long, group = "mode")]
     access: bool,
-    /// Read only the share that is due, and save what is intact in damaged objects.
+    /// Read only the share of the data that is due for a check, and save what is intact in
+    /// damaged objects.
     ///
     /// Schedules and `create` do this in each run, so that everything is read within a month. The next
-    /// backups store again what is damaged. It deletes nothing.
+    /// backups store damaged data again. This option deletes nothing.
     #[arg(long, group = "mode")]
     due: bool,
 }
@@ -149,7 +150,8 @@ pub struct DeleteArguments {
     /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for all its backups.
     #[arg(required = true)]
     backups: Vec<String>,
-    /// A name stands only for the backups of this cluster. Required if several have any; may be repeated.
+    /// For a volume or claim, delete only the backups that this cluster took. Required if several
+    /// clusters have backups of the volume or claim. May be repeated.
     #[arg(long, value_name = "ID")]
     cluster: Vec<String>,
     #[command(flatten)]
@@ -180,13 +182,14 @@ pub struct PruneArguments {
     /// Keep this many backups of each volume. Without a --keep option, all are kept.
     #[arg(long, value_name = "COUNT")]
     keep_last: Option<NonZeroUsize>,
-    /// Keep those that are at most this much older than the volume's newest, such as 30d.
+    /// Keep the backups that are at most this much older than the volume's newest, such as 30d.
     #[arg(long, value_name = "AGE", value_parser = parse_age)]
     keep_within: Option<Duration>,
-    /// Apply the rule to the backups of this schedule [default: to the manual ones].
+    /// Apply the rule to the backups of this schedule [default: the manual backups].
     #[arg(long, value_name = "NAME")]
     schedule: Option<String>,
-    /// Apply it to the backups of this cluster. Required if several have such backups; may be repeated.
+    /// Apply the rule to the backups of this cluster. Required if several clusters have such backups.
+    /// May be repeated.
     #[arg(long, value_name = "ID")]
     cluster: Vec<String>,
     #[command(flatten)]

@@ -19,10 +19,11 @@ use std::process::ExitCode;
 pub enum BackupCommand {
     /// Back up volumes, which may be in use.
     ///
-    /// All volumes are taken at one moment. Their snapshot stays in the cluster, so that the next backup
-    /// reads only what has changed. The first backup creates the repository.
+    /// The snapshots of all volumes are taken at one moment. They stay in the cluster, so that the next
+    /// backup reads only what has changed. The first backup creates the repository.
     ///
-    /// With a BackupTarget, the cluster runs the schedules that select the claims, or all of that target.
+    /// With a BackupTarget, the cluster runs the schedules that select the claims. If you name no claim,
+    /// it runs all schedules of that target.
     Create(create::CreateArguments),
     /// Create volumes from backups, and on Kubernetes their claims.
     ///

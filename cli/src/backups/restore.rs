@@ -25,7 +25,7 @@ use serde_json::json;
 #[command(group = clap::ArgGroup::new("what").required(true))]
 pub struct RestoreArguments {
     /// Ids of backups. A volume or claim (NAMESPACE/NAME) stands for its newest backup. Members of a group
-    /// that are restored together return from one moment.
+    /// that are restored together get their backups from the same moment.
     #[arg(group = "what")]
     backups: Vec<String>,
     /// Restore all claims of this namespace.
@@ -51,7 +51,8 @@ pub struct RestoreArguments {
     /// Number of replicas, 1 to 3 [default: as in the backup].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=3))]
     repl: Option<u32>,
-    /// Go on past data that are damaged in the target. They are listed, and become lost blocks.
+    /// Continue past data that are damaged in the target. The damaged data are listed, and become lost
+    /// blocks.
     #[arg(long)]
     allow_damage: bool,
     /// List the selected backups, and restore nothing. This needs no cluster.

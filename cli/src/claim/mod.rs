@@ -1,5 +1,5 @@
 //! `holdfast claim move`: moves claims to another StorageClass, of any driver, under their names
-//! (decision 136).
+//! (docs/internals/decisions/switching.md).
 //!
 //! Reading order: `health::moves` for the phases, then `record`, `steps` and `copy.sh`. `plan` comes before
 //! a move, and `ending` after it.

@@ -1,4 +1,5 @@
-//! The state of a move, which is stored in annotations of the old PersistentVolume (decision 136).
+//! The state of a move, which is stored in annotations of the old PersistentVolume
+//! (docs/internals/decisions/switching.md).
 //!
 //! That object exists from the first step to the last, which the claim does not, and only an administrator
 //! can write it. Each change is a compare-and-set, so two commands cannot take different paths.

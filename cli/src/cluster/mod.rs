@@ -38,7 +38,7 @@ pub enum ClusterCommand {
     /// Complete an upgrade, after which it cannot be rolled back.
     ///
     /// Raises the cluster version, so that the nodes use the formats and features of their new
-    /// release. All nodes must have run that release, also those that are down.
+    /// release. All nodes must have run that release, including nodes that are down.
     Finalize(crate::terminal::confirm::Confirmation),
     /// Show or change how long a node may be silent before its pods are moved.
     ///

@@ -25,7 +25,7 @@ const BLOCKED_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum PoolCommand {
     /// List the pools of all nodes, and the configured disks that were refused.
     List {
-        /// Only those of this node, by name or id.
+        /// List only the pools of this node, by name or id.
         node: Option<String>,
     },
     /// Add a disk, partition or file to a running node.
@@ -53,7 +53,7 @@ pub enum PoolCommand {
     Drain {
         #[command(flatten)]
         choice: Choice,
-        /// Return at once instead of when the pool is empty.
+        /// Return at once, instead of waiting until the pool is empty.
         #[arg(long)]
         no_wait: bool,
     },

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct RecoverArguments {
-    /// Continue an unproved volume from the replica on this node. May be repeated.
+    /// Continue a volume from the replica on this node, if the recovery cannot prove which replica is
+    /// the newest. May be repeated.
     #[arg(long, value_name = "VOLUME=NODE", value_parser = preference)]
     prefer: Vec<(String, String)>,
-    /// End a split brain: keep the data of this node's side, and make the other's orphans.
+    /// End a split brain: keep the data of this node's side. The other side's data become orphans.
     #[arg(long, value_name = "NODE")]
     keep: Option<String>,
     #[command(flatten)]

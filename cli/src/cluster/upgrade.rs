@@ -1,4 +1,4 @@
-//! `holdfast cluster version` and `holdfast cluster finalize` (docs/upgrade.md).
+//! `holdfast cluster version` and `holdfast cluster finalize` (docs/tasks/install/upgrade.md).
 
 use crate::connection::target::Target;
 use crate::terminal::confirm::Confirmation;

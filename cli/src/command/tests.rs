@@ -3,9 +3,7 @@
 use super::Arguments;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _};
-use regex::Regex;
-use std::fs;
-use std::path::Path;
+use tidy::Example;
 
 fn check_help(command: &clap::Command) {
     let name = command.get_name();
@@ -49,43 +47,12 @@ const PLACEHOLDERS: &[(&str, &str)] = &[
     ("NAMESPACE/OTHER", "shop/other"),
 ];
 
-struct Example {
-    /// What follows `holdfast`.
-    arguments: String,
-    /// A sentence may name a command without its arguments, but a code block may not.
-    in_sentence: bool,
-}
-
-fn examples_in(markdown: &str) -> Vec<Example> {
-    // `holdfast` where a shell expects a program, up to the end of that command.
-    let start = r"(?:^|[|;&($]| -- )(?: *(?:sudo|do|then|until|watch|[A-Z_]+=[^ ]*) )* *";
-    let program = r"(?:kubectl[ -]|[^ ]*/)?holdfast ";
-    let command = Regex::new(&format!("{start}{program}([^|;&<>)#`]*)")).expect("a pattern");
-    let mut examples = Vec::new();
-    for (index, section) in markdown.split("```").enumerate() {
-        let is_block = index % 2 == 1;
-        let mut lines = Vec::new();
-        if is_block {
-            lines.extend(section.replace("\\\n", " ").lines().map(|line| (line.to_owned(), false)));
-        }
-        // Sample output in a code block quotes commands, too.
-        for span in section.split('`').skip(1).step_by(2) {
-            lines.push((span.replace('\n', " "), true));
-        }
-        for (line, in_sentence) in lines {
-            for found in command.captures_iter(&line) {
-                examples.push(Example { arguments: found[1].trim().to_owned(), in_sentence });
-            }
-        }
-    }
-    examples
-}
+const PROGRAM: &str = "(?:kubectl[ -])?holdfast";
 
 /// The parser's message, if it refuses the example.
 fn refusal(example: &Example) -> Option<String> {
-    let arguments = example.arguments.replace(['[', ']', '"', '\'', '…'], "");
     let mut words = vec!["holdfast"];
-    for word in arguments.split_whitespace() {
+    for word in example.arguments.iter().map(String::as_str) {
         let placeholder = PLACEHOLDERS.iter().find(|(name, _)| *name == word);
         words.push(placeholder.map_or(word, |(_, value)| *value));
     }
@@ -104,24 +71,16 @@ fn refusal(example: &Example) -> Option<String> {
 
 #[test]
 fn commands_in_the_guides_are_accepted() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut guides = vec![root.join("README.md")];
-    for entry in fs::read_dir(root.join("docs")).expect("a directory") {
-        guides.push(entry.expect("a directory").path());
-    }
-    guides.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let mut count = 0;
+    let commands = tidy::documented_commands(PROGRAM);
     let mut refused = Vec::new();
-    for guide in guides {
-        for example in examples_in(&fs::read_to_string(&guide).expect("a text file")) {
-            count += 1;
-            if let Some(message) = refusal(&example) {
-                refused.push(format!("{}: {}\n{message}", guide.display(), example.arguments));
-            }
+    for (guide, example) in &commands {
+        if let Some(message) = refusal(example) {
+            let arguments = example.arguments.join(" ");
+            refused.push(format!("{}: {arguments}\n{message}", guide.display()));
         }
     }
-    assert!(refused.is_empty(), "{}", refused.join("\n"));
-    assert!(count > 200, "only {count} commands were found");
+    tidy::report(&refused);
+    assert!(commands.len() > 200, "only {} commands were found", commands.len());
 }
 
 #[test]
@@ -133,7 +92,7 @@ fn wrong_commands_are_found_in_sentences_and_blocks() {
         ("```sh\ncat key | kubectl holdfast status \\\n  --wrong\n```", false),
         ("```console\n$ A=b target/lab/holdfast status > file # --wrong\n```", true),
     ] {
-        let examples = examples_in(markdown);
+        let examples = tidy::examples_in(markdown, PROGRAM);
         assert_eq!(examples.len(), 1, "{markdown}");
         assert_eq!(refusal(&examples[0]).is_none(), accepted, "{markdown}");
     }

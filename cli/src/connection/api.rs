@@ -1,4 +1,5 @@
-//! Reads and writes typed Kubernetes objects through kubectl (decision 113).
+//! Reads and writes typed Kubernetes objects through kubectl
+//! (docs/internals/decisions/programs.md).
 //!
 //! Methods named `query…` are asynchronous and have a timeout; the others block. All fail with kubectl's
 //! error, or if an object cannot be decoded, because a command must not act on a partial list.

@@ -1,6 +1,7 @@
 //! Connects a command to its cluster. Every command runs in this process, with a [`target::Target`].
 //!
-//! Endpoints are dialled directly. On Kubernetes, the connections pass through a pod (decision 109):
+//! Endpoints are dialled directly. On Kubernetes, the connections pass through a pod
+//! (docs/internals/decisions/authorization.md):
 //!
 //! ```text
 //! holdfast ─▶ kubectl exec ─▶ holdfast relay, in a node's pod ─▶ the control port of any node

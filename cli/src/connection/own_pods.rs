@@ -94,7 +94,7 @@ pub async fn namespace(kubectl: &Kubectl) -> Result<Option<&str>> {
         return Ok(Some(known));
     }
     let bindings = node_binding(kubectl).query_list().await.context(
-        "cannot find Holdfast's namespace (docs/operating.md#on-kubernetes lists the roles that \
+        "cannot find Holdfast's namespace (docs/tasks/operate/connect.md lists the roles that \
          you need)",
     )?;
     let found = namespace_in(&bindings)?;

@@ -56,8 +56,9 @@ pub struct TargetOptions {
     on: Option<String>,
     /// Timeout of each request, including retries.
     ///
-    /// The default is 30 seconds; twice 2.5 for `status` and `why`, 10 for `support`, and one day for
-    /// `volume scrub`. A snapshot, clone or backup waits up to 3 minutes for its snapshot.
+    /// The default is 30 seconds. `status` and `why` wait 2.5 seconds and then try once more. `support`
+    /// waits 10 seconds, and `volume scrub` one day. A snapshot, clone or backup waits up to 3 minutes
+    /// for its snapshot.
     #[arg(long, global = true, help_heading = HEADING, value_name = "SECONDS")]
     pub(crate) timeout: Option<u64>,
 }

@@ -54,7 +54,8 @@ pub enum VolumeCommand {
         /// Filesystem to use when the volume is mounted: ext4 or xfs [default: that of the source].
         #[arg(long, default_value = "", hide_default_value = true)]
         fs_type: String,
-        /// Ids of the preferred nodes, comma-separated: one per replica, or else for the first.
+        /// Ids of the preferred nodes, comma-separated. If you give one id for each replica, the
+        /// preference applies to all replicas. Otherwise it applies only to the first replica.
         #[arg(long, value_delimiter = ',', value_name = "NODES")]
         prefer: Vec<u64>,
         /// Set to "local" to use the volume only on nodes that have a replica. The first replica
@@ -66,10 +67,10 @@ pub enum VolumeCommand {
         /// Spread the volumes of this group over the nodes.
         #[arg(long, value_name = "NAME")]
         group: Option<String>,
-        /// Restore this snapshot (id or name) into the new volume. They share their blocks.
+        /// Restore this snapshot (id or name) into the new volume, which shares its blocks.
         #[arg(long, conflicts_with = "from_volume", value_name = "SNAPSHOT")]
         from_snapshot: Option<String>,
-        /// Clone this volume (id, name or claim). They share their blocks.
+        /// Clone this volume (id, name or claim). The clone shares its blocks.
         #[arg(long, value_name = "VOLUME")]
         from_volume: Option<String>,
         #[command(flatten)]
@@ -172,7 +173,8 @@ pub enum VolumeCommand {
     AcceptLoss {
         /// Volume id, name or claim.
         volume: String,
-        /// Destroy the copies that a replica which is not in sync may have.
+        /// Continue even if a replica is not in sync. If that replica still has the blocks, they are
+        /// destroyed.
         #[arg(long)]
         force: bool,
     },

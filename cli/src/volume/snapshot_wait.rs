@@ -1,4 +1,5 @@
-//! Waits for the snapshot of a large, busy volume, which can take longer than one request (decision 100).
+//! Waits for the snapshot of a large, busy volume, which can take longer than one request
+//! (docs/internals/decisions/snapshots.md).
 
 use client::Error;
 use std::time::Duration;

@@ -51,14 +51,18 @@ pub struct Grant {
 pub enum Denial {
     #[error("the request names no node or role of Holdfast")]
     NoSubject,
-    #[error("{requester} may not request the certificate of {subject}; see docs/security.md")]
+    #[error(
+        "{requester} may not request the certificate of {subject}; see \
+         docs/reference/certificates.md"
+    )]
     Role { requester: String, subject: Subject },
     #[error(
         "{0} has no role in Holdfast; bind the ClusterRole holdfast-administrator or holdfast-observer to this user"
     )]
     NoUserRole(String),
     #[error(
-        "the request is not for cluster {0}, which Secret {CA_OBJECT} names; see docs/recovery.md#kubernetes-was-rebuilt"
+        "the request is not for cluster {0}, which Secret {CA_OBJECT} names; see \
+         docs/tasks/recover/rebuilt-kubernetes.md"
     )]
     OtherCluster(ClusterId),
     #[error("Kubernetes did not record the requesting node; accepted: the token of a pod")]

@@ -3,7 +3,7 @@
 //! The CA is a Deployment of its own, whose service account alone can read the key. Nodes,
 //! controllers and users submit CertificateSigningRequests, in which the API server records who they
 //! are. The CA never asks a replicator: renewal must work without Raft, and no node may influence
-//! what another one gets (docs/decisions/0108-ca-and-node-admission.md).
+//! what another one gets (docs/internals/decisions/certificates.md).
 //!
 //! Reading order: `decide` and `node_ids` (who gets which certificate, without I/O), `store` (the
 //! Secret), `signer` and `queue` (answering requests), `scraper`, `snapshot_metadata`, and `requester`

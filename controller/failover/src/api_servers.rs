@@ -1,4 +1,4 @@
-//! Chooses the API server that this pod talks to (docs/decisions/0127-stacked-control-plane.md).
+//! Chooses the API server that this pod talks to (docs/internals/decisions/failover.md).
 //!
 //! The Service `kubernetes` keeps the address of a dead API server for up to 25 s, and a connection to it
 //! reports nothing. So this module connects to the servers directly. It prefers the one on its own node,

@@ -1,4 +1,4 @@
-//! The objects that make a drain wait (docs/decisions/0090-safe-maintenance.md): a guard pod on each
+//! The objects that make a drain wait (docs/internals/decisions/upgrades.md): a guard pod on each
 //! node, its PodDisruptionBudget, and the record of the drains that were allowed.
 
 use crate::connection::Kubernetes;

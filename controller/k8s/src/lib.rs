@@ -1,4 +1,4 @@
-//! Kubernetes access for every program that runs in a pod (docs/decisions/0113-typed-kubernetes-objects.md).
+//! Kubernetes access for every program that runs in a pod (docs/internals/decisions/programs.md).
 //!
 //! [`Kubernetes`] is the client, and [`Objects`] has its typed calls. On top of them are watch caches,
 //! Events, and the reduced views of nodes, pods and PersistentVolumes that failover and placement use.

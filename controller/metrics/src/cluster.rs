@@ -20,13 +20,15 @@ pub fn write(text: &mut Text, cluster: &GetClusterResponse) {
             jobs.push((labels, job.stalled_seconds));
         }
     }
-    let help = "How long a stalled job has made no progress.";
+    let help = "How long a job, such as a rebuild, has made no progress. A job appears here after \
+        one minute.";
     text.each("job_stalled_seconds", help, &jobs, |seconds| *seconds);
 
     let nodes: Vec<_> = cluster.nodes.iter().map(|node| (Labels::node(&node.name), node)).collect();
-    let help = "Whether the node is up.";
+    let help = "Whether the leader receives the node's heartbeats.";
     text.each("node_up", help, &nodes, |node| u8::from(node.state() == NodeState::Up));
-    let help = "Number of claims whose pods were not moved off the node, although it is down.";
+    let help = "Number of claims whose pods were not moved off the node, although the node is down \
+        and another node could serve the claims.";
     text.each("node_volumes_awaiting_failover", help, &nodes, |node| {
         health::awaiting_failover(cluster, node).len()
     });
@@ -39,7 +41,7 @@ pub fn write_failovers(text: &mut Text, all: &[Failover]) {
     let help = "Number of volume failovers in the cluster's record.";
     text.single("failovers", help, all.len());
     let steps = STEPS.map(|step| (Labels::default().and("step", step.name()), step));
-    let help = "Seconds from the first known step of a failover to this one.";
+    let help = "Time from the first recorded step of a failover to each step, over all failovers.";
     text.family("failover_step_seconds", "summary", help);
     for (labels, step) in &steps {
         let seconds: Vec<f64> = all.iter().filter_map(|failover| failover.seconds(*step)).collect();
@@ -49,6 +51,6 @@ pub fn write_failovers(text: &mut Text, all: &[Failover]) {
     }
     let last = all.iter().max_by_key(|failover| failover.begun());
     let reached = having(&steps, |step| last?.seconds(*step));
-    let help = "Seconds from the first known step of the last failover to this one.";
+    let help = "Time from the first recorded step of the latest failover to each step.";
     text.each("failover_last_step_seconds", help, &reached, |seconds| *seconds);
 }

@@ -11,7 +11,8 @@ use std::collections::BTreeSet;
 pub fn write(text: &mut Text, report: &Report) {
     let help = "0 if the cluster is healthy, 1 if degraded, 2 if in danger, 3 if that is unknown.";
     text.single("health", help, report.diagnosis.health as u8);
-    let help = "Whether the diagnosis has everything; 0 while Kubernetes does not answer.";
+    let help = "Whether the diagnosis includes Kubernetes' objects. It is 0 while the API server \
+        does not answer.";
     text.single("diagnosis_complete", help, u8::from(report.left_out.is_none()));
 
     // Two findings may differ only in their evidence, and a series must be unique.
@@ -23,12 +24,15 @@ pub fn write(text: &mut Text, report: &Report) {
             series.insert(labels(report, effect, effect.health).and("caused_by", &cause));
         }
     }
-    text.family("finding", "gauge", "Always 1: a finding of `holdfast status`.");
+    let help = "1 for each finding of `holdfast status`. Only a consequence has `caused_by`, which is \
+        the condition of its root cause. The `health` of a root cause includes its consequences. \
+        `node` and `pool` are set only where they apply.";
+    text.family("finding", "gauge", help);
     for labels in series {
         text.sample("finding", &labels, 1);
     }
 
-    text.family("volume_finding", "gauge", "Always 1: the worst finding about a volume.");
+    text.family("volume_finding", "gauge", "1 for the worst finding about each volume.");
     let worst = report.diagnosis.worst_by_volume();
     for (labels, volume) in volumes::labelled(&report.seen.cluster.volumes) {
         if let Some(finding) = worst.get(volume.volume_id.as_str()) {

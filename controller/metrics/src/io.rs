@@ -38,13 +38,16 @@ pub fn write(text: &mut Text, of: &str, rows: &[(Labels, Counted<'_>)]) {
     text.each(&format!("{of}_io_bytes_total"), help, &sized, |(counts, _)| counts.bytes);
 
     let name = format!("{of}_request_duration_seconds");
-    text.family(&name, "histogram", "Request latency.");
+    let help = "Request latency, in buckets from 0.1 ms to 10 s. Discards are excluded.";
+    text.family(&name, "histogram", help);
     // The latency of a discard mostly reflects its size.
     for (labels, (counts, bounds)) in operations_but(Some("discard")) {
         text.histogram(&name, &labels, bounds, &counts.buckets, counts.seconds);
     }
-    let help = "Requests that have started and not yet completed.";
+    let help = "Current queue depth. For the mean depth, use the rate of the latency histogram's \
+        `_sum`.";
     text.each(&format!("{of}_requests_in_flight"), help, rows, |(io, _)| io.in_flight);
-    let help = "Age of the oldest request in flight.";
+    let help = "Age of the oldest request in flight. The latency histogram does not show a hung \
+        request, but this metric does.";
     text.each(&format!("{of}_oldest_request_seconds"), help, rows, |(io, _)| io.oldest_seconds);
 }

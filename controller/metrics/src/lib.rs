@@ -1,4 +1,5 @@
-//! The Prometheus exporter for the whole cluster (docs/metrics.md, docs/decisions/0033-metrics.md).
+//! The Prometheus exporter for the whole cluster (docs/reference/metrics.md,
+//! docs/internals/decisions/monitoring.md).
 //!
 //! The nodes keep the counters, and this crate collects them on each scrape, so all instances
 //! export the same values. It must never export an old value as current: if a node or the leader
@@ -11,6 +12,8 @@ mod cluster;
 mod findings;
 mod io;
 mod nodes;
+#[cfg(test)]
+mod reference;
 mod scrape;
 mod server;
 mod space;

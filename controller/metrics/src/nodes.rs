@@ -11,10 +11,10 @@ type Answers<'a> = [(Labels, &'a Statistics)];
 pub fn write(text: &mut Text, nodes: &[Node], answers: &BTreeMap<u64, Statistics>) {
     let asked = nodes.iter().map(|node| (Labels::node(&node.name), answers.get(&node.node)));
     let asked: Vec<_> = asked.collect();
-    let help = "Whether the node returned its statistics in time.";
+    let help = "Whether the node returned its statistics to this exporter in time.";
     text.each("node_scrape_success", help, &asked, |answer| u8::from(answer.is_some()));
     let answers = having(&asked, |answer| *answer);
-    text.family("node_info", "gauge", "Always 1: the version of the node's replicator.");
+    text.family("node_info", "gauge", "Always 1, with the version of the node's replicator.");
     for (labels, node) in &answers {
         text.sample("node_info", &labels.and("version", &node.version), 1);
     }
@@ -40,11 +40,12 @@ fn pools(text: &mut Text, answers: &Answers<'_>) {
     }
     text.each("pool_bytes", "Size of the pool.", &pools, |pool| pool.capacity_bytes);
     text.each("pool_free_bytes", "Free space in the pool.", &pools, |pool| pool.free_bytes);
-    let help = "Free space reserved for volumes that allocate little.";
+    let help = "Free space reserved for volumes that allocate little. The pool counts as full when \
+        only this much is free.";
     text.each("pool_reserve_bytes", help, &pools, |pool| pool.reserve_bytes);
     let help = "Sum of the sizes of the replicas in the pool.";
     text.each("pool_provisioned_bytes", help, &pools, |pool| pool.provisioned_bytes);
-    let help = "Whether the pool has failed after a disk error.";
+    let help = "Whether the pool is closed because its disk is failing, missing or blank.";
     text.each("pool_failed", help, &pools, |pool| u8::from(pool.failed));
     let help = "Reads from the disk that failed checksum verification.";
     text.each("disk_checksum_errors_total", help, &pools, |pool| pool.checksum_errors);
@@ -68,18 +69,22 @@ fn filesystems(text: &mut Text, answers: &Answers<'_>) {
     }
     let help = "Size of the filesystem below the pool file or the Raft log.";
     text.each("filesystem_bytes", help, &all, |found| found.total_bytes);
-    let help = "Free space in that filesystem.";
+    let help = "Free space in the filesystem below the pool file or the Raft log.";
     text.each("filesystem_free_bytes", help, &all, |found| found.available_bytes);
-    let help = "Space that the pool file or the Raft log's reserve has yet to allocate.";
+    let help = "Space that a sparse pool file or the Raft log's reserve has yet to allocate.";
     text.each("filesystem_unallocated_bytes", help, &all, |found| found.unallocated_bytes);
-    let help = "Whether Holdfast depends on that filesystem's free space, and little is left.";
+    let help = "Whether the filesystem is nearly full, and Holdfast depends on its free space.";
     text.each("filesystem_low", help, &all, |found| u8::from(found.low));
 }
 
 fn paths(text: &mut Text, nodes: &[Node], answers: &Answers<'_>) {
-    let help = "Number of nodes to which the node's data path is broken.";
+    let help = "Number of nodes that are up, but whose data port this node cannot use.";
     text.each("data_paths_broken", help, answers, |node| node.broken_paths.len());
-    text.family("data_path_fault", "gauge", "Always 1: a broken data path and its cause.");
+    text.family(
+        "data_path_fault",
+        "gauge",
+        "1 for each peer whose data port this node cannot use.",
+    );
     for (labels, node) in answers {
         for path in &node.broken_paths {
             let Some(peer) = nodes.iter().find(|peer| peer.node == path.node) else { continue };
@@ -96,9 +101,9 @@ fn raft(text: &mut Text, answers: &Answers<'_>) {
     let help = "Whether the node is the Raft leader.";
     text.each("raft_is_leader", help, &members, |(node, raft)| u8::from(raft.leader == *node));
     text.each("raft_term", "The node's current Raft term.", &members, |(_, raft)| raft.term);
-    let help = "The last entry that the node knows to be committed.";
+    let help = "The last Raft entry that the node knows to be committed.";
     text.each("raft_commit_index", help, &members, |(_, raft)| raft.commit);
-    let help = "The last entry that the node has applied.";
+    let help = "The last Raft entry that the node has applied.";
     text.each("raft_applied_index", help, &members, |(_, raft)| raft.applied);
 }
 

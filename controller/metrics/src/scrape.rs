@@ -68,7 +68,7 @@ impl Scrape {
         let labelled = volumes::labelled(&self.cluster.volumes);
         text.single(
             "cluster_up",
-            "Whether a leader with a quorum responded.",
+            "Whether a leader with a quorum responded to this exporter.",
             u8::from(self.has_leader),
         );
         if self.has_leader {

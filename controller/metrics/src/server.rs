@@ -108,7 +108,9 @@ async fn scrape(
 /// because they must not be able to cause Raft writes.
 async fn record_denials(client: &Client, mut refused: mpsc::Receiver<Subject>) {
     while let Some(subject) = refused.recv().await {
-        let message = format!("{subject} was denied access to the metrics; see docs/security.md");
+        let message = format!(
+            "{subject} was denied access to the metrics; see docs/reference/permissions.md"
+        );
         if let Err(error) =
             client.record_action(RecordActionRequest { message, ..Default::default() }).await
         {
@@ -125,7 +127,7 @@ async fn respond(
     uri: Uri,
 ) -> Response {
     if let Some(subject) = denied {
-        let reason = format!("{subject} may not read metrics: see docs/security.md\n");
+        let reason = format!("{subject} may not read metrics: see docs/reference/permissions.md\n");
         return (StatusCode::FORBIDDEN, reason).into_response();
     }
     if uri.path() != "/metrics" {

@@ -34,7 +34,8 @@ pub fn write_snapshots(
     };
     let rows: Vec<_> =
         snapshots.iter().filter_map(|snapshot| Some((labels(snapshot)?, snapshot))).collect();
-    let help = "Whether the snapshot has fewer available replicas than desired.";
+    let help = "Whether the snapshot has fewer available replicas than desired. The snapshots of \
+        deleted volumes are included.";
     text.each("snapshot_degraded", help, &rows, |snapshot| u8::from(snapshot.degraded));
     write(text, "snapshot", &having(&rows, |snapshot| space.get(&snapshot.snapshot_id)));
 }
@@ -42,12 +43,12 @@ pub fn write_snapshots(
 fn write(text: &mut Text, kind: &str, rows: &[(Labels, &Space)]) {
     text.each(
         &format!("{kind}_used_bytes"),
-        "Pool space that the data occupy on one replica.",
+        &format!("Pool space that the contents of the {kind} occupy on one replica."),
         rows,
         |space| space.used_bytes,
     );
     let help = "The part of the used space that other snapshots or volumes use too.";
     text.each(&format!("{kind}_shared_bytes"), help, rows, |space| space.shared_bytes);
-    let help = "The part of the used space that a deletion would free.";
+    let help = &format!("The part of the used space that deleting the {kind} would free.");
     text.each(&format!("{kind}_exclusive_bytes"), help, rows, |space| space.exclusive_bytes);
 }

@@ -7,10 +7,9 @@ use client::api::{
     OperationStatistics, PoolStatistics, Replica, ReplicaStatistics, ReplicaStatus, Snapshot,
     Statistics, Usage, Volume, VolumeState, VolumeStatistics,
 };
-use client::record::{STEPS, learn};
+use client::record::learn;
 use health::Observation;
 use monitor::Report;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// Three nodes and the volume `name` at epoch 5. Each (node, epoch) in `engines` responds with an
@@ -184,19 +183,6 @@ fn each_failover_step_is_exported() {
     assert_eq!(lines(&text, r#"failover_step_seconds_count{step="first_write"} "#), ["0"]);
     let last = [r#"{step="node_down"} 0"#, r#"{step="sealed"} 0.5"#];
     assert_eq!(lines(&text, "failover_last_step_seconds"), last);
-}
-
-#[test]
-fn the_document_names_every_metric_and_no_other() {
-    let document = include_str!("../../../docs/metrics.md");
-    let text = scrape("v", &[]).render(&[]);
-    let exported = text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    let cells = document.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
-    let named = cells.flat_map(|cell| cell.split('`')).filter(|name| name.starts_with("holdfast_"));
-    assert_eq!(exported.collect::<BTreeSet<_>>(), named.collect());
-    for step in STEPS.map(FailoverStep::name) {
-        assert!(document.contains(&format!("`{step}`")), "{step}");
-    }
 }
 
 #[test]

@@ -31,7 +31,8 @@ pub fn labelled(volumes: &[Volume]) -> Vec<(Labels, &Volume)> {
 
 /// Writes the metrics that come from the leader.
 pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
-    text.family("volume_info", "gauge", "Always 1: the volume's id, and where it is attached.");
+    let help = "Always 1, with the volume's id and the node to which the volume is attached.";
+    text.family("volume_info", "gauge", help);
     for (labels, volume) in volumes {
         let labels = labels.and("volume_id", &volume.volume_id);
         text.sample("volume_info", &labels.and("node", &volume.attached_node_name), 1);
@@ -44,17 +45,19 @@ pub fn write_state(text: &mut Text, volumes: &[(Labels, &Volume)]) {
     text.each("volume_replicas_in_sync", help, volumes, |volume| health::in_sync(volume));
     let help = "Whether all I/O fails until the volume is attached again.";
     text.each("volume_failed", help, volumes, |volume| u8::from(volume.failed));
-    let help = "When the snapshot of the last good backup was taken; 0 if there is none.";
+    let help = "When the snapshot of the last good backup was taken, or 0 if there is none. Subtract \
+        it from `time()` to get the age.";
     text.each("volume_last_backup_timestamp_seconds", help, volumes, |volume| {
         volume.backup_unix_ms / 1000
     });
-    let help = "When the next backup becomes overdue; 0 if no schedule selects the volume.";
+    let help = "When the next backup becomes overdue, or 0 if no schedule selects the volume.";
     text.each("volume_backup_due_timestamp_seconds", help, volumes, |volume| {
         volume.backup_due_unix_ms / 1000
     });
 
     let shared = having(volumes, |volume| volume.share.as_ref().map(|_| *volume));
-    let help = "Sessions of nodes that have the shared volume mounted.";
+    let help = "Sessions of nodes that have the shared volume mounted. Only shared volumes have \
+        this metric.";
     text.each("volume_share_clients", help, &shared, |volume| volume.share_clients().len());
     let help = "Whether clients of the shared volume are waiting for a server.";
     text.each("volume_share_unserved", help, &shared, |volume| {
@@ -71,7 +74,9 @@ pub fn write_lost(text: &mut Text, volumes: &[(Labels, &Volume)], deleted: &[Vol
             rows.push((labels.and("deleted_volume_id", &volume.volume_id), volume));
         }
     }
-    let help = "Bytes of the volume and its snapshots that no replica can read; a lower bound.";
+    let help = "Bytes of the volume and its snapshots that no replica can read, as a lower bound. The \
+        value falls when the blocks are rewritten or discarded, or when their loss is accepted. Only \
+        a deleted volume whose snapshots have lost blocks has `deleted_volume_id`.";
     text.each("volume_lost_bytes", help, &rows, |volume| {
         let listed: f64 = volume.lost.iter().map(|run| f64::from(run.blocks)).sum();
         listed.max(u8::from(volume.lost_unlisted).into()) * BLOCK
@@ -112,19 +117,22 @@ pub fn write_counted(
     let engines = having(&engines, |(engine, _)| Some(*engine));
     let help = "Writes that are waiting for free space in a pool.";
     text.each("volume_writes_waiting_for_space", help, &engines, |e| e.waiting_writes);
-    let help = "How long I/O has been waiting for unreachable replicas or stalled disks.";
+    let help = "How long I/O has been waiting for unreachable replicas or stalled disks. The value is \
+        0 during the first 5 s.";
     text.each("volume_io_paused_seconds", help, &engines, |e| e.paused_seconds);
     let help = "Bytes that remain to be compared, summed over all running resyncs.";
     text.each("volume_resync_remaining_bytes", help, &engines, |e| e.resync_remaining_bytes);
     let help = "Bytes that were read and verified on all in-sync replicas.";
     text.each("volume_scrubbed_bytes_total", help, &engines, |e| e.scrubbed_bytes);
     let scrubbed = having(&engines, |e| Some(e.scrubbed_unix_seconds).filter(|at| *at > 0));
-    let help = "When the last complete scrub finished.";
+    let help = "When the last complete scrub finished. The metric is missing until a scrub has \
+        finished since the volume was attached.";
     text.each("volume_last_scrub_timestamp_seconds", help, &scrubbed, |at| *at);
     let help =
         "Bytes that were unreadable or corrupt on one replica and were rewritten from another.";
     text.each("volume_repaired_bytes_total", help, &engines, |e| e.repaired_blocks as f64 * BLOCK);
     let name = "volume_differing_bytes_total";
-    let help = "Bytes in which in-sync replicas differed.";
+    let help = "Size of the 64 KiB blocks that were readable on each in-sync replica, but differed \
+        between the replicas.";
     text.each(name, help, &engines, |e| e.differing_blocks as f64 * COMPARED_BLOCK);
 }

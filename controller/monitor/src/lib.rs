@@ -1,5 +1,5 @@
 //! Repeats the diagnosis of `holdfast status` inside the cluster, for the alerts, the Events and the web UI
-//! (docs/decisions/0130-one-diagnosis.md).
+//! (docs/internals/decisions/monitoring.md).
 //!
 //! This crate gathers the input of [`health::diagnose`] and publishes its result. It must never assess
 //! anything by itself, and nothing that acts on the cluster may depend on it.

@@ -108,7 +108,7 @@ function restores(all) {
 function overview(state) {
   const { targets, schedules } = state.backups;
   const advice = state.session.kubernetes
-    ? "No BackupTarget. See docs/backup.md to create one."
+    ? "No BackupTarget. See docs/tasks/backups/schedule.md to create one."
     : "Without Kubernetes, the cluster knows no target. Use “holdfast backup list”.";
   return [
     restores(state.backups.restores),

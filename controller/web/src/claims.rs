@@ -54,7 +54,8 @@ impl Claims {
     pub async fn snapshot(&self, volume: &Volume, name: &str) -> Result<(), Error> {
         let (namespace, claim) = self.bound_to(volume).await?;
         if !self.0.has_group(&VolumeSnapshot::group(&())).await? {
-            let text = "the VolumeSnapshot API is not installed; see docs/install.md";
+            let text =
+                "the VolumeSnapshot API is not installed; see docs/tasks/install/settings.md";
             return Err(Error::Kubernetes(text.into()));
         }
         let mut spec = VolumeSnapshotSpec::default();

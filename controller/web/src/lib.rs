@@ -1,4 +1,5 @@
-//! The web UI (docs/web.md): the static files in `page/`, and the API that they call.
+//! The web UI (docs/tasks/operate/web-ui.md): the static files in `page/`, and the API that they
+//! call.
 //!
 //! It must never show anything as healthy that was not verified recently, accept a token over the
 //! network in plain text, or change anything before the cluster has recorded which user requested

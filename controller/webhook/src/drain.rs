@@ -1,5 +1,5 @@
 //! Makes `kubectl drain` wait while the cluster needs the node
-//! (docs/decisions/0090-safe-maintenance.md).
+//! (docs/internals/decisions/upgrades.md).
 //!
 //! Each node has a guard pod, which a drain has to evict and which a PodDisruptionBudget protects.
 //! The API server first asks this webhook. It either refuses and says why, or records the drain and

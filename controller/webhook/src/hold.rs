@@ -1,4 +1,5 @@
-//! Keeps pods off a claim while `holdfast claim move` exchanges its volume (decision 136).
+//! Keeps pods off a claim while `holdfast claim move` exchanges its volume
+//! (docs/internals/decisions/switching.md).
 //!
 //! That command creates a webhook configuration which selects the claim and its pods, so nothing is
 //! decided here. The answer must never let a pod pass without its gate.

@@ -1,5 +1,5 @@
 //! The mutating admission webhook that places new pods near their volumes, as STORK does for
-//! Portworx (docs/decisions/0028-pod-placement.md).
+//! Portworx (docs/internals/decisions/placement.md).
 //!
 //! The API server calls it for every new pod with a claim. If one of the pod's volumes is in use on
 //! a node that is up, the pod can run only there and is pinned to that node. Any other pod gets a

@@ -1,5 +1,5 @@
 //! Shared volumes on one node: its NFS mounts, the NFS servers that it runs, and the relay between
-//! them (R35, docs/decisions/0115-serving-shared-volumes.md).
+//! them (R35, docs/internals/decisions/shared-volumes.md).
 //!
 //! ```text
 //!  client node                                     serving node (also a client)

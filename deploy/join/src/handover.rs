@@ -1,5 +1,5 @@
 //! Runs a node's daemon in one pod at a time, while an old and a new pod overlap
-//! (docs/decisions/0085-handover.md).
+//! (docs/internals/decisions/upgrades.md).
 //!
 //! The right to run the daemon is a listening abstract Unix socket in the host's network namespace.
 //! The kernel releases it when its owner dies, and it needs no disk. Every release must keep this

@@ -31,7 +31,8 @@ pub enum JoinError {
     InitialVoters(usize),
     /// The node's pool or data directory belongs to another cluster.
     #[error(
-        "{} this node's data belong to cluster {disk}, but the registry belongs to cluster {registry}: see \"Kubernetes was rebuilt\" in docs/recovery.md",
+        "{} this node's data belong to cluster {disk}, but the registry belongs to cluster \
+         {registry}: see docs/tasks/recover/rebuilt-kubernetes.md",
         ErrorCode::RegistryMismatch
     )]
     OtherCluster { disk: Uuid, registry: Uuid },

@@ -1,4 +1,4 @@
-//! Delays the update of a node while the cluster needs it (docs/decisions/0090-safe-maintenance.md).
+//! Delays the update of a node while the cluster needs it (docs/internals/decisions/upgrades.md).
 //!
 //! Kubernetes continues an update with `maxSurge` whatever the state of the other nodes, so the new
 //! pod's init container waits instead. An update or rollback may be the fix for what it waits for,

@@ -57,7 +57,7 @@ tests:
     - exp_labels: {severity: critical, volume: pvc-1, namespace: shop, persistentvolumeclaim: db}
       exp_annotations:
         summary: 'Volume shop/db: I/O is paused.'
-        description: Run `holdfast why` with this name.
+        description: Run `holdfast why` with the name of the volume or its claim.
 
 - name: pools and disks
   interval: 1m

@@ -509,10 +509,10 @@ fn typos_and_invalid_values_are_refused_by_name() {
 
 #[test]
 fn values_in_the_guides_are_accepted() {
-    let guide =
-        concat!(include_str!("../../../docs/install.md"), include_str!("../../../docs/gitops.md"));
-    let blocks = guide.split("```yaml\n# values.yaml").skip(1);
-    let blocks: Vec<_> = blocks.map(|rest| rest.split("```").next().unwrap()).collect();
+    let pages: String = tidy::files(&[".md"]).into_iter().map(|(_, text)| text).collect();
+    let blocks = pages.split("```yaml\n").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let blocks: Vec<_> =
+        blocks.filter(|block| block.trim_start().starts_with("# values.yaml")).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
         let values: Value = serde_saphyr::from_str(block).unwrap();

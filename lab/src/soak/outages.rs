@@ -1,5 +1,5 @@
 //! Measures what a running PostgreSQL sees of each kind and length of outage, for the table in
-//! docs/failover.md.
+//! docs/internals/failover-times.md.
 
 use super::fault::{Fault, FaultKind, Victim, on};
 use super::{LEDGER_CLIENTS, LOAD_TIME, Soak, Summary};

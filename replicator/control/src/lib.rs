@@ -1,5 +1,5 @@
 //! The control plane of a node. The daemon and the simulator run this same code
-//! (docs/decisions/0112-one-control-plane.md).
+//! (docs/internals/decisions/testing.md).
 //!
 //! It makes no decision that belongs to Raft, and touches volume data only to export and import
 //! images. It proposes commands, watches the applied state, and instructs the data threads.

@@ -1,5 +1,5 @@
 //! Decides when the thread spins for an NBD client's next request instead of sleeping
-//! (docs/decisions/tuning.md).
+//! (docs/internals/decisions/tuning.md).
 
 use std::time::Duration;
 

@@ -192,7 +192,7 @@ impl<R: Ring + Observer + 'static> Thread<R> {
                 Work::Request(submission) => self.scheduler.push(submission),
                 Work::Store(input) => {
                     // Send to the remote replicas first: they are further away and can work while
-                    // the local one does (docs/decisions/tuning.md).
+                    // the local one does (docs/internals/decisions/tuning.md).
                     if std::mem::take(&mut new_requests) {
                         self.flush();
                     }

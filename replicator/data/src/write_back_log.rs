@@ -1,5 +1,5 @@
 //! Lists a device's unreplicated writes (R28) in memory that the fd store keeps through a crash of the
-//! daemon (docs/decisions/0094-damage-and-crashes.md).
+//! daemon (docs/internals/decisions/replication.md).
 //!
 //! ```text
 //! the engine's instance (2 words) | for each slot: first block (upper half), blocks (lower half)

@@ -1,4 +1,5 @@
-//! The cryptography of encrypted volumes (docs/decisions/0036-encrypted-volumes.md). It must never print a key.
+//! The cryptography of encrypted volumes (docs/internals/decisions/data-path.md). It must never
+//! print a key.
 //!
 //! ```text
 //! Passphrase ──PBKDF2──▶ wrapping key ──AES-256-GCM──▶ DataKey ──AES-256-XTS──▶ sectors

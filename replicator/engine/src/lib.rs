@@ -11,7 +11,7 @@
 //! Raft stores two things for each volume. The **epoch** is a number that is raised for every
 //! attachment, and identifies the one engine that may write. The **ISR** (in-sync replica set)
 //! lists the replicas that have every flushed write. Data never passes through Raft. The rules
-//! cited here as R1 to R37 are in `docs/rules.md`.
+//! cited here as R1 to R37 are in `docs/internals/rules.md`.
 //!
 //! **Attach.** The engine first *seals* the ISR members that it can reach: each one durably records
 //! the new epoch and from then on refuses older ones (R3). An earlier engine needs all members to

@@ -14,7 +14,8 @@
 //! [`Path`] wait for nothing, so nodes cannot deadlock each other. Pings are never queued.
 //!
 //! A *link* is one session between an engine and a replica, identified by a number that the caller
-//! chooses. This crate does no I/O and reads no clock. See `docs/decisions/0062-flow-control.md`.
+//! chooses. This crate does no I/O and reads no clock. See
+//! `docs/internals/decisions/flow-control.md`.
 #![forbid(unsafe_code)]
 
 mod batch;

@@ -65,7 +65,7 @@ pub const FUSE_RESEND_SINCE: (u32, u32) = (6, 9);
 /// Selects a front-end. It prefers fuse-loop if its devices survive a daemon restart on this
 /// kernel, and kernel-nbd otherwise, and falls back to the other one. If `forced` is set, there is
 /// no fallback. ublk is used only when forced, because of its limitations
-/// (docs/decisions/0039-ublk.md).
+/// (docs/internals/decisions/front-ends.md).
 ///
 /// # Errors
 /// [`NoFrontend`], which says what each candidate is missing.

@@ -1,4 +1,5 @@
-//! Serves a volume as a device of the kernel's ublk driver (docs/decisions/0039-ublk.md).
+//! Serves a volume as a device of the kernel's ublk driver
+//! (docs/internals/decisions/front-ends.md).
 //!
 //! For a write, a completion identifies the tag, and one pread copies the payload from the kernel
 //! (R15). The reply is a ring operation that also fetches the tag's next request.

@@ -1,5 +1,5 @@
 //! The settings of a block device's request queue, in /sys/block/NAME/queue
-//! (docs/decisions/0128-queue-settings.md).
+//! (docs/internals/decisions/front-ends.md).
 //!
 //! Loop and NBD devices are reused, and keep what an earlier user has set. A change waits for the requests
 //! in flight, so it must not be made from the thread that serves the device.

@@ -2,7 +2,8 @@
 //! in which a struct is a map from field numbers to values.
 //!
 //! A field's or variant's number is its position in the source, so new ones go last. Unknown fields
-//! are skipped; an unknown variant is an error. docs/formats.md has the rules for a change.
+//! are skipped; an unknown variant is an error. docs/internals/formats.md has the rules for a
+//! change.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize};

@@ -3,7 +3,7 @@
 //!
 //! From cluster version 4 on, the record has a bounded size and yet forgets nothing: a loss that has no
 //! entry is in one of its byte ranges, which only a check of those bytes removes
-//! (docs/decisions/0123-reports-of-lost-blocks.md).
+//! (docs/internals/decisions/lost-blocks.md).
 
 use crate::byte_ranges::ByteRanges;
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,7 @@ use types::ErrorCode;
 /// The release of this build.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// A cluster version. docs/formats.md lists what each has changed.
+/// A cluster version. docs/internals/formats.md lists what each has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ClusterVersion(pub u32);
 
@@ -52,7 +52,7 @@ impl Default for Versions {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error(
     "{} the cluster has version {cluster}, but Holdfast {RELEASE} supports cluster {supported}; \
-     {} (docs/upgrade.md)",
+     {} (docs/tasks/install/upgrade.md)",
     ErrorCode::VersionMismatch,
     self.way_out()
 )]

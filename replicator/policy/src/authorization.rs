@@ -1,6 +1,6 @@
 //! Authorizes nodes: which node may propose a command, and which may use an epoch at a replica. A
-//! node may only act on its own behalf (docs/decisions/0037-node-authorization.md), and has no
-//! administrative commands (docs/decisions/0107-nodes-are-not-administrators.md).
+//! node may only act on its own behalf, and has no administrative commands
+//! (docs/internals/decisions/authorization.md).
 //!
 //! These checks only refuse additional requests. Keeping two writers apart is the job of the seal
 //! (R3), and must never depend on this module.

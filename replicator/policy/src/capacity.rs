@@ -1,5 +1,5 @@
 //! Reserves pool space for replicas that are being populated or rebuilt (R27,
-//! docs/decisions/0060-reserving-space.md).
+//! docs/internals/decisions/free-space.md).
 //!
 //! Such a *target* reserves what it has yet to allocate. Reservations are derived from the applied
 //! state and the latest heartbeats, so they cannot leak, and a new leader finds the same ones. They

@@ -1,5 +1,5 @@
 //! Keeps clones and their sources shared when their replicas are rebuilt or moved
-//! (docs/decisions/0099-resync-by-differences.md).
+//! (docs/internals/decisions/extent-maps.md).
 //!
 //! One member of a family is copied in full. The others wait for it, follow it into its pool, and start
 //! there as clones of a snapshot of it, their *seed*. Their resyncs then copy only what differs. Nothing

@@ -1,4 +1,4 @@
-//! Finds the background jobs that make no progress (docs/decisions/0089-stalled-jobs.md).
+//! Finds the background jobs that make no progress (docs/internals/decisions/rebuilds.md).
 //!
 //! The applied state says which jobs there must be, so a job that never starts is found too. The
 //! nodes and the controller add how far each has come, and its last error. All kinds of jobs are

@@ -1,5 +1,5 @@
 //! Decides which data paths a node probes, and when a path counts as broken
-//! (docs/decisions/0061-data-path-checks.md).
+//! (docs/internals/decisions/rebuilds.md).
 //!
 //! A failed probe proves little: the link may be saturated, the switch off or the peer restarting.
 //! It counts only if a comparable exchange succeeds right afterwards ([`diagnose`]), and only if

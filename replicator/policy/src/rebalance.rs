@@ -1,5 +1,5 @@
 //! Moves replicas that are healthy where they are, but would be better elsewhere
-//! (docs/decisions/0078-spreading-and-rebalancing.md). There are three reasons, in this order:
+//! (docs/internals/decisions/placement.md). There are three reasons, in this order:
 //!
 //! 1. *Relief*: a pool is nearly full.
 //! 2. *Locality*: a volume is in use on a node without a replica.

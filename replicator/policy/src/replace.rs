@@ -13,8 +13,8 @@
 //!
 //! Only an engine can rebuild a replica. A detached volume is therefore attached internally, on a
 //! node with an in-sync replica, for as long as the rebuild takes ([`Action::RebuildOffline`];
-//! docs/decisions/0011-replacing-replicas.md, docs/decisions/0019-detached-volumes.md). If its
-//! attached node stays down, a volume is fenced first ([`Action::Fence`]).
+//! docs/internals/decisions/rebuilds.md). If its attached node stays down, a volume is fenced first
+//! ([`Action::Fence`]).
 
 #[cfg(test)]
 mod tests;
@@ -104,7 +104,7 @@ pub enum Action {
         isr_version: IsrVersion,
     },
     /// Take a volume from a node that is down, so that it can be rebuilt offline
-    /// (docs/decisions/0093-rebuild-without-the-attached-node.md).
+    /// (docs/internals/decisions/rebuilds.md).
     Fence {
         volume: VolumeId,
         /// The attached node.

@@ -1,5 +1,5 @@
 //! The timers, tasks and random ids of code that runs both in the daemon and in the simulator
-//! (docs/decisions/0112-one-control-plane.md).
+//! (docs/internals/decisions/testing.md).
 //!
 //! The functions have the names and the meaning of tokio's, and use tokio unless the thread has
 //! entered a [`Simulation`]. tokio's channels and locks need no runtime, and are used directly.

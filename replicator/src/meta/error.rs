@@ -31,7 +31,7 @@ pub enum MetaError {
     #[error("{} is corrupt at byte {offset}: {detail}", path.display())]
     Corrupt { path: PathBuf, offset: u64, detail: String },
     /// The file was written by another version of Holdfast.
-    #[error("{}: {source}; run that version, or see docs/upgrade.md", path.display())]
+    #[error("{}: {source}; run that version, or see docs/tasks/install/upgrade.md", path.display())]
     Version {
         path: PathBuf,
         #[source]

@@ -62,7 +62,8 @@ pub enum OpenError {
     /// The device was a pool, and has since been given other data.
     #[error(
         "the device was pool {pool}, but now holds {found}, so Holdfast does not write to it; \
-         `replicator pool verify` shows what is left, and docs/recovery.md how to get it back"
+         `replicator pool verify` shows what is left, and \
+         docs/tasks/recover/overwritten-disk.md how to get it back"
     )]
     Overwritten { pool: PoolId, found: String },
     /// The device is the partition in a pool's label.

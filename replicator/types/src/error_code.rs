@@ -6,7 +6,7 @@
 //! parses that token. The wording of a message may change; the name of a code may not.
 //!
 //! A warning that is published as an Event uses the [name](ErrorCode::name) of its code as the
-//! Event's reason instead. Every code has a row in docs/troubleshooting.md.
+//! Event's reason instead. Every code has a row in docs/reference/errors.md.
 
 use core::fmt;
 

@@ -1,4 +1,4 @@
-//! The cluster's setting for how soon a silent node is down (docs/decisions/0126-failure-timeout.md).
+//! The cluster's setting for how soon a silent node is down (docs/internals/decisions/failover.md).
 
 use crate::{LEASE, Timeouts};
 use core::time::Duration;

@@ -11,7 +11,7 @@ use thiserror::Error;
 pub const IO_TIMEOUT_SECONDS: RangeInclusive<u64> = 10..=86_400;
 const MAX_NODE_SECONDS: u64 = 600;
 
-/// The failure timeouts of one node (docs/failover.md).
+/// The failure timeouts of one node (docs/reference/timeouts.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
     /// A replica is unreachable once nothing has been received from it for this long.

@@ -32,7 +32,8 @@ pub enum DecodeError {
     Magic(u32),
     /// The peers have no protocol version in common.
     #[error(
-        "the peer supports protocol versions {oldest} to {newest}, but this node {} to {}; see docs/upgrade.md",
+        "the peer supports protocol versions {oldest} to {newest}, but this node {} to {}; \
+         see docs/tasks/install/upgrade.md",
         VERSIONS.start(), VERSIONS.end()
     )]
     Version { oldest: u8, newest: u8 },

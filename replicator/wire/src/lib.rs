@@ -21,6 +21,6 @@ pub use message::{
 /// The protocol versions of this build, which every frame header names. A connection uses the newest
 /// that both ends support ([`Decoder::version`]).
 ///
-/// A version only adds kinds of frames, or gives a meaning to bytes that were zero. docs/formats.md
-/// lists the versions.
+/// A version only adds kinds of frames, or gives a meaning to bytes that were zero.
+/// docs/internals/formats.md lists the versions.
 pub const VERSIONS: core::ops::RangeInclusive<u8> = 1..=1;

@@ -1,4 +1,5 @@
-//! Measures rebuilds, backups and restores on SATA SSDs and links of 1 Gbit/s (docs/benchmarks.md).
+//! Measures rebuilds, backups and restores on SATA SSDs and links of 1 Gbit/s
+//! (docs/internals/benchmarks.md).
 
 use anyhow::{Result, ensure};
 use client::api::ModifyVolumeRequest;

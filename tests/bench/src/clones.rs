@@ -1,4 +1,4 @@
-//! Prints the figures of "Clones and reverts" in docs/benchmarks.md.
+//! Prints the figures of "Clones and reverts" in docs/internals/benchmarks.md.
 
 use crate::fio;
 use crate::volumes::{self, holdfast};

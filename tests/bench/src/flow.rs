@@ -1,4 +1,4 @@
-//! Measures commits beside bulk work, and throughput on long links (docs/benchmarks.md).
+//! Measures commits beside bulk work, and throughput on long links (docs/internals/benchmarks.md).
 
 use anyhow::{Context as _, Result};
 use client::api::ModifyVolumeRequest;

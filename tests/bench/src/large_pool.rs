@@ -1,4 +1,4 @@
-//! Prints the table "Large pools" of docs/benchmarks.md.
+//! Prints the table "Large pools" of docs/internals/benchmarks.md.
 
 use std::fs::File;
 use std::path::PathBuf;

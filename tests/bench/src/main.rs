@@ -1,5 +1,5 @@
-//! `bench`: the project's benchmarks, which produce the figures of docs/benchmarks.md and
-//! docs/limits.md. Users measure their own clusters with `holdfast bench` instead.
+//! `bench`: the project's benchmarks, which produce the figures of docs/internals/benchmarks.md and
+//! docs/internals/scale.md. Users measure their own clusters with `holdfast bench` instead.
 //!
 //! A benchmark prints times and rates. Counts, which do not depend on the machine, belong in tests.
 #![forbid(unsafe_code)]

@@ -1,5 +1,5 @@
 //! Compares `holdfast backup` with stock restic, which reads a clone of the same volume as a block
-//! device and uses the same MinIO ("Backups" in docs/benchmarks.md).
+//! device and uses the same MinIO ("Backups" in docs/internals/benchmarks.md).
 
 use crate::{fio, volumes};
 use anyhow::Result;

@@ -1,4 +1,4 @@
-//! Prints the cost of snapshots, for docs/csi.md.
+//! Prints the cost of snapshots, for docs/internals/conformance.md.
 
 use crate::fio;
 use crate::volumes::{self, holdfast};

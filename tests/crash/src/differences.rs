@@ -1,5 +1,5 @@
 //! Rebuilds a replica from lists of differences, and checks those lists in every image
-//! (docs/decisions/0099-resync-by-differences.md).
+//! (docs/internals/decisions/resync.md).
 //!
 //! The target gets the requests of a resync, but new write numbers instead of the source's data, so that the
 //! model can tell them from what its seed had. The simulator covers the engine's side.

@@ -1,5 +1,5 @@
-// Measures the figures in docs/web.md, after creating volumes in a lab: node cost.js [VOLUMES
-// [ATTACHED_VOLUMES]]
+// Measures the figures in docs/internals/platform-tests.md, after creating volumes in a lab:
+// node cost.js [VOLUMES [ATTACHED_VOLUMES]]
 
 const { readFileSync } = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");

@@ -1,15 +1,14 @@
 // Shared by the browser scripts: Chromium, and the lab in the directory $LAB. $HOLDFAST is the path
 // of `holdfast`, which has `holdfast-lab` next to it.
 
-const { execFile, execFileSync } = require("node:child_process");
+const { execFile } = require("node:child_process");
 const { setTimeout: sleep } = require("node:timers/promises");
 const { promisify } = require("node:util");
-const { chromium } = require("playwright-core");
+const { launch } = require("./chromium.js");
 
 const { HOLDFAST = "target/lab/holdfast", LAB = "/var/lib/holdfast-lab" } = process.env;
 /** Timeout of any operation of the cluster or the page. */
 const TIMEOUT_MS = 120_000;
-const OFFLINE = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
 
 const run = async (program, ...args) => (await promisify(execFile)(program, args.map(String), { maxBuffer: 2 ** 26 })).stdout;
 const lab = (...args) => run(`${HOLDFAST}-lab`, ...args, "--dir", LAB);
@@ -32,8 +31,7 @@ async function eventually(attempt) {
 /** Calls `work` with a blank page and the details from `holdfast-lab status`. If it fails, the process exits with status 1. */
 async function withPage(work) {
   const status = await lab("status");
-  const executablePath = execFileSync("sh", ["-c", "command -v chromium"], { encoding: "utf8" }).trim();
-  const browser = await chromium.launch({ executablePath, args: ["--disable-gpu", ...OFFLINE] });
+  const browser = await launch();
   const deviceScaleFactor = process.env.HOLDFAST_SCREENSHOTS ? 1.5 : 1;
   const page = await browser.newPage({ viewport: { width: 1200, height: 900 }, deviceScaleFactor, reducedMotion: "reduce" });
   page.setDefaultTimeout(TIMEOUT_MS);

@@ -1,5 +1,5 @@
 //! Bad sectors below the kernel's block layer, which merges adjacent reads and fails them together
-//! (decision 122).
+//! (docs/internals/decisions/repair.md).
 
 use client::api::CreateVolumeRequest;
 use e2e::{TIMEOUT, TestLab, eventually, holdfast, in_sync, lab_with_disks};

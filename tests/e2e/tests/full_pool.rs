@@ -129,7 +129,7 @@ async fn application_gets_enospc_and_continues_when_space_is_freed() {
         .await
         .unwrap();
         // A file that grows would get blocks from XFS in advance, which the limit cannot take back
-        // (docs/limits.md). A sparse file gets each block when it is written.
+        // (docs/reference/limits-space.md). A sparse file gets each block when it is written.
         File::create(&file).unwrap().set_len(600 << 20).unwrap();
         let path = file.clone();
         let written = spawn_blocking(move || fill(&path, 600)).await.unwrap();

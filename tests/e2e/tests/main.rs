@@ -10,6 +10,7 @@ mod csi_node;
 mod csi_sanity;
 mod demo;
 mod detach;
+mod documents;
 mod drivers;
 mod fio;
 mod flow;

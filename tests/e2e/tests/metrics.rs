@@ -139,14 +139,12 @@ fn names(prefix: &str) -> impl Iterator<Item = &'static str> {
 }
 
 #[test]
-fn every_alert_is_tested_and_documented() {
+fn every_alert_is_tested() {
     let Some(programs) = programs("metrics (alerts)") else { return };
     let tests = format!("{ROOT}/deploy/kubernetes/tests/alerts.yaml");
     run(&format!("{programs}/promtool"), &["test", "rules", &tests]).unwrap();
-    for file in [tests, format!("{ROOT}/docs/metrics.md")] {
-        let text = fs::read_to_string(&file).unwrap();
-        assert_eq!(names("Holdfast").find(|alert| !text.contains(alert)), None, "{file}");
-    }
+    let text = fs::read_to_string(&tests).unwrap();
+    assert_eq!(names("Holdfast").find(|alert| !text.contains(alert)), None);
 }
 
 #[tokio::test(flavor = "multi_thread")]

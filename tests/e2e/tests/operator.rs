@@ -228,8 +228,8 @@ fn measure(lab: &Lab, title: &str, runs: usize) -> String {
     output
 }
 
-/// Produces the figures of docs/operating.md for `HOLDFAST_VOLUMES` volumes. Times are printed, not
-/// asserted.
+/// Produces the figures of docs/internals/platform-tests.md for `HOLDFAST_VOLUMES` volumes. Times
+/// are printed, not asserted.
 #[tokio::test(flavor = "multi_thread")]
 async fn status_does_not_transfer_healthy_volumes() {
     const CREATORS: usize = 200;

@@ -282,7 +282,7 @@ async fn releases_rebuild_snapshots_from_each_other() {
     }
 }
 
-/// Follows "If nodes diverge" in docs/upgrade.md.
+/// Follows docs/tasks/install/diverged.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn divergence_is_reported_and_blocks_finalizing() {
     const TEST: &str = "divergence_is_reported_and_blocks_finalizing";

@@ -356,7 +356,8 @@ async fn externally_detached_device_is_recreated_by_next_attach() {
     first.detach_volume(&other).await.unwrap();
 }
 
-/// The old device of a fenced volume must never work again (guarantee 3 in docs/rules.md).
+/// The old device of a fenced volume must never work again (guarantee 3 in
+/// docs/internals/rules.md).
 #[tokio::test(flavor = "multi_thread")]
 async fn a_device_whose_volume_went_elsewhere_fails_and_is_removed() {
     let lab = lab(3).await.unwrap();

@@ -1,5 +1,5 @@
 //! Counts the instructions that a whole machine runs for each request to a replicated block device
-//! (docs/performance.md#instructions-per-request).
+//! (docs/reference/performance.md#instructions-per-request).
 //!
 //! The same program runs on both sides of an emulator. On the host, it boots one [`machine`] for each
 //! system and kind of disk. Inside, it is the [`load`], and reads a clock that counts instructions.
@@ -44,7 +44,7 @@ struct Arguments {
     /// Fail if a count of this build is 5 % or more above that in tests/instructions/counts
     #[arg(long)]
     check: bool,
-    /// Write the counts to tests/instructions/counts, and the table to docs/performance.md
+    /// Write the counts to tests/instructions/counts, and the table to docs/reference/performance.md
     #[arg(long, conflicts_with_all = ["systems", "disks", "check"])]
     record: bool,
     #[command(subcommand)]

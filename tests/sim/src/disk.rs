@@ -201,7 +201,7 @@ impl SimDisk {
     /// completes or is cancelled.
     ///
     /// An abandoned sync never fails, because no process would learn what it has lost
-    /// (docs/reliability.md, known limits). The next sync fails instead.
+    /// (docs/reference/limits-faults.md). The next sync fails instead.
     pub fn abandoned(&mut self, rng: &mut Rng) {
         let ids: Vec<u64> = self.in_flight.keys().copied().collect();
         for id in ids {

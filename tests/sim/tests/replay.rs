@@ -76,7 +76,7 @@ fn kept_logs_replay_to_the_same_digests() {
                 assert_eq!(
                     replayed.next(),
                     Some(digest),
-                    "{file:?}: a rule or format has changed (docs/formats.md): {entry:?}"
+                    "{file:?}: a rule or format has changed (docs/internals/formats.md): {entry:?}"
                 );
             }
         }

@@ -1,4 +1,4 @@
-//! Measures pools of terabytes on an ordinary machine (docs/benchmarks.md).
+//! Measures pools of terabytes on an ordinary machine (docs/internals/benchmarks.md).
 //!
 //! The real store allocates every extent, on a [`disk`] that keeps the metadata and invents the data.
 //! The tests assert the counts on smaller pools, and `bench large-pool` prints them.

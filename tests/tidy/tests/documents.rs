@@ -1,9 +1,11 @@
-//! Documents: links and citations resolve, indexes are complete, and manifests match `examples/`.
+//! Documents: links and citations resolve, indexes are complete, shell commands are valid, and
+//! manifests match `examples/`.
 
 use regex::Regex;
 use std::fs;
 use std::path::Path;
-use tidy::{files, report, root};
+use std::process::Command;
+use tidy::{documented_commands, files, report, root};
 
 /// The longest line of prose. Table rows are exempt, because they cannot be wrapped.
 const MAX_COLUMNS: usize = 140;
@@ -65,16 +67,75 @@ fn documents_cited_in_sources_exist() {
     report(&violations);
 }
 
+/// The site takes its table of contents from these lists, so a page that none of them has is not in it.
 #[test]
 fn every_document_and_example_is_in_the_index_of_its_directory() {
     let mut violations = Vec::new();
-    for directory in ["docs", "docs/decisions", "examples"] {
-        let index = fs::read_to_string(root().join(directory).join("README.md")).unwrap();
-        for (path, _) in files(&[".md", ".yaml"]) {
-            let name = path.file_name().unwrap().to_str().unwrap();
-            let listed = name == "README.md" || index.contains(&format!("({name})"));
-            if path.parent() == Some(Path::new(directory)) && !listed {
-                violations.push(format!("{directory}/README.md has no link to {name}"));
+    for (path, _) in files(&[".md", ".yaml"]) {
+        if !path.starts_with("docs") && !path.starts_with("examples") {
+            continue;
+        }
+        let mut indexes = path.ancestors().skip(1).map(|directory| directory.join("README.md"));
+        let index = indexes.find(|index| *index != path && root().join(index).exists()).unwrap();
+        let name = path.strip_prefix(index.parent().unwrap()).unwrap().display();
+        let is_top = index == Path::new("README.md");
+        let list = fs::read_to_string(root().join(&index)).unwrap();
+        if !is_top && !list.contains(&format!("({name})")) {
+            violations.push(format!("{} has no link to {name}", index.display()));
+        }
+    }
+    report(&violations);
+}
+
+#[test]
+fn readme_is_short() {
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let words = readme.split_whitespace().filter(|word| word.contains(char::is_alphanumeric));
+    let count = words.count();
+    assert!(count <= 700, "README.md has {count} words; move details to docs/");
+}
+
+#[test]
+fn shell_blocks_have_valid_syntax() {
+    let mut violations = Vec::new();
+    for (path, text) in files(&[".md"]) {
+        for block in text.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next()) {
+            // A block in a list is indented, which would hide the end of a here-document.
+            let script = Vec::from_iter(block.lines().map(str::trim_start)).join("\n");
+            let output = Command::new("bash").args(["-n", "-c", &script]).output().unwrap();
+            if !output.stderr.is_empty() {
+                let message = String::from_utf8_lossy(&output.stderr);
+                violations.push(format!("{}: {message}", path.display()));
+            }
+        }
+    }
+    report(&violations);
+}
+
+#[test]
+fn documented_make_targets_exist() {
+    let makefile = fs::read_to_string(root().join("Makefile")).unwrap();
+    let commands = documented_commands("make");
+    assert!(!commands.is_empty(), "no document uses make");
+    let mut violations = Vec::new();
+    for (path, example) in commands {
+        if let Some(target) = example.arguments.first()
+            && !makefile.contains(&format!("\n{target}:"))
+        {
+            violations.push(format!("{}: make {target}", path.display()));
+        }
+    }
+    report(&violations);
+}
+
+#[test]
+fn documented_scripts_and_examples_exist() {
+    let file = Regex::new(r"(?-u)[\s`(]((?:scripts|examples|findings)/[\w./-]*\w)").unwrap();
+    let mut violations = Vec::new();
+    for (path, text) in files(&[".md"]) {
+        for found in file.captures_iter(&text) {
+            if !root().join(&found[1]).exists() && path != Path::new("CHANGELOG.md") {
+                violations.push(format!("{}: {}", path.display(), &found[1]));
             }
         }
     }

@@ -1,4 +1,4 @@
-//! No stored or transmitted type changes without a new cluster version (docs/formats.md).
+//! No stored or transmitted type changes without a new cluster version (docs/internals/formats.md).
 
 use quote::ToTokens;
 use regex::Regex;

@@ -1,5 +1,5 @@
 //! Shipped code uses Kubernetes through typed objects and one client
-//! (docs/decisions/0113-typed-kubernetes-objects.md).
+//! (docs/internals/decisions/programs.md).
 
 use std::path::Path;
 use tidy::{files, report};

@@ -161,6 +161,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     ("test-features", &["csi-common"]),
     ("tidy", &[]),
+    ("reference", &[]),
     ("find-protoc", &[]),
 ];
 

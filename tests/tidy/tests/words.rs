@@ -1,5 +1,5 @@
 //! Vocabulary: retired words stay out of messages, documents, comments and identifiers, and users
-//! never see a rule number. docs/glossary.md defines the terms to use.
+//! never see a rule number. docs/reference/glossary.md defines the terms to use.
 
 use proc_macro2::{TokenStream, TokenTree};
 use regex::Regex;

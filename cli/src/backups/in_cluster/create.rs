@@ -42,7 +42,7 @@ fn schedules_for(target: &ClusterTarget, claims: &[String]) -> Result<Vec<String
     let mut schedules = target.kubectl.all::<BackupSchedule>().list()?;
     schedules
         .retain(|schedule| schedule.spec.target == target.name && !schedule.spec.common.suspend);
-    let advice = "create a BackupSchedule or resume one (see docs/backup.md)";
+    let advice = "create a BackupSchedule or resume one (see docs/tasks/backups/schedule.md)";
     ensure!(!schedules.is_empty(), "target {} has no active schedule; {advice}", target.name);
     if claims.is_empty() {
         return Ok(schedules.iter().map(|schedule| meta::name(schedule).to_owned()).collect());

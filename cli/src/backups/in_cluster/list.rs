@@ -79,7 +79,7 @@ fn of_tenant(
     ensure!(
         !sources.is_empty(),
         "you may not read BackupTargets, and namespace {namespace} has no BackupSource that would \
-         show its backups; create one (docs/backup.md#restore), or pass NAMESPACE/NAME"
+         show its backups; create one (docs/tasks/backups/restore-claim.md), or pass NAMESPACE/NAME"
     );
     let by_target: BTreeMap<&str, &BackupSource> =
         sources.iter().map(|source| (source.spec.target.as_str(), source)).collect();

@@ -1,5 +1,5 @@
 //! `holdfast bench --classes`: runs the same workloads on a claim of each StorageClass, and compares them
-//! (docs/compare-classes.md, decision 135).
+//! (docs/reference/bench-classes.md, docs/internals/decisions/switching.md).
 //!
 //! It needs only kubectl, and Holdfast need not be installed. It must leave nothing behind, even if it is
 //! killed (`owner`), and its reports must name no host, address or secret (`redact`).

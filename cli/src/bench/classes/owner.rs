@@ -1,4 +1,4 @@
-//! The Job that owns all objects of a run (decision 135).
+//! The Job that owns all objects of a run (docs/internals/decisions/switching.md).
 //!
 //! The command keeps extending the Job's deadline. If the command is killed or loses its connection, the
 //! Job fails, and Kubernetes deletes it with its claims and pods.

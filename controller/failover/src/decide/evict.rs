@@ -1,7 +1,7 @@
 //! Decides which pods without volumes leave a node that is down, because a failover needs them.
 //!
 //! Kubernetes would evict them five minutes later. The deletion is as graceful as its own, so it is safe
-//! even if the pod is still running (docs/decisions/0065-operators-on-a-down-node.md).
+//! even if the pod is still running (docs/internals/decisions/failover.md).
 
 use super::need::Need;
 use super::{Action, Round};

@@ -1,16 +1,19 @@
 # Prometheus alerting rules; the chart wraps them in a PrometheusRule. Tested by
 # ../../tests/alerts.yaml. Every holdfast-web pod exports the same values, so each rule takes their
-# maximum or minimum, never their sum.
+# maximum or minimum, never their sum. docs/reference/alerts.md is generated from the rules
+# and from the comment above each.
 groups:
 # The findings of `holdfast status`. The rules have no thresholds of their own, so they cannot disagree with it.
 - name: holdfast-findings
   rules:
-  # An exporter that reaches no leader is believed only if none does.
+  # This series has one sample for each root cause, and its label `next` says what to do. It ignores an exporter that reaches no
+  # leader, unless no exporter reaches a leader.
   - record: holdfast:root_cause
     expr: |
       max by (condition, health, symptom, node, pool, next) (
         holdfast_finding{caused_by=""} and on (instance) holdfast_cluster_up == scalar(max(holdfast_cluster_up))
       )
+  # A root cause puts the cluster in danger, or keeps every exporter from checking the cluster.
   - alert: HoldfastInDanger
     expr: max by (condition, symptom, node, pool) (holdfast:root_cause{health!="degraded"})
     for: 1m
@@ -20,20 +23,23 @@ groups:
       description: >-
         {{ with printf "holdfast:root_cause{condition=%q,node=%q,pool=%q}" $labels.condition $labels.node $labels.pool | query -}}
         {{ . | first | label "next" }} {{ end }}`holdfast status` shows the evidence and the claims.
-  # It has any health, so that a cause whose harm comes and goes does not keep starting over.
+  # A root cause degrades the cluster. This alert does not fire for a cause for which `HoldfastInDanger` fires.
   - alert: HoldfastDegraded
+    # It matches any health, so that a cause whose harm comes and goes does not keep starting over.
     expr: |
       max by (condition, symptom, node, pool) (holdfast:root_cause{condition!~"ClaimStuck|PodStuck"})
       unless on (condition, node, pool) ALERTS{alertname="HoldfastInDanger",alertstate="firing"}
     for: 5m
     labels: {severity: warning}
     annotations: *finding
-  # A tenant can cause these.
+  # A claim or a pod is stuck for a reason of its own. A tenant can cause this alert.
   - alert: HoldfastWorkloadStuck
     expr: max by (condition, symptom) (holdfast:root_cause{condition=~"ClaimStuck|PodStuck"})
     for: 10m
     labels: {severity: info}
     annotations: *finding
+  # A node is down and its pods were not moved, although another node could serve their volumes. The alert also ends after
+  # 5 minutes, when the leader takes those volumes from the node to rebuild their replicas.
   - alert: HoldfastPodsNotMoved
     expr: max by (node) (holdfast_finding{condition="PodsNotMoved"})
     for: 2m
@@ -41,7 +47,7 @@ groups:
     annotations:
       summary: Node {{ $labels.node }} is down, and its pods were not moved.
       description: Run `holdfast status` to see their claims, and `holdfast why` with one of them.
-  # These two have the claim's labels, so that they can be routed to its owner.
+  # A volume is in danger. The alert has the claim's labels, so you can route it to the claim's owner by `namespace`.
   - alert: HoldfastVolumeInDanger
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_finding{health="in danger"})
     for: 1m
@@ -50,7 +56,8 @@ groups:
       summary: >-
         Volume {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.persistentvolumeclaim $labels.volume }}:
         {{ with printf "holdfast_volume_finding{volume=%q}" $labels.volume | query }}{{ . | first | label "symptom" }}{{ end }}.
-      description: Run `holdfast why` with this name.
+      description: Run `holdfast why` with the name of the volume or its claim.
+  # A volume is degraded. The alert has the claim's labels, so you can route it to the claim's owner by `namespace`.
   - alert: HoldfastVolumeDegraded
     expr: |
       max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_finding)
@@ -61,6 +68,7 @@ groups:
 # What a diagnosis of the present cannot see: trends, and its own gaps.
 - name: holdfast
   rules:
+  # A pool has less than 10 % free. The alert also fires if a pool has less than 40 % free and will be full within a day.
   - alert: HoldfastPoolFillingUp
     expr: |
       max by (node, pool) (
@@ -73,6 +81,7 @@ groups:
     annotations:
       summary: The pool {{ $labels.pool }} of node {{ $labels.node }} is nearly full, or will be within a day.
       description: Delete volumes or snapshots, or add a disk with `holdfast pool add`.
+  # A disk had an I/O error or a checksum error in the last hour.
   - alert: HoldfastDiskErrors
     expr: |
       max by (node, pool) (increase(holdfast_disk_errors_total[1h])) > 0
@@ -81,18 +90,21 @@ groups:
     annotations:
       summary: The disk {{ $labels.pool }} of node {{ $labels.node }} returns I/O errors or corrupt data.
       description: Check its SMART data and the kernel log, and run `holdfast pool drain` while it still works.
+  # There were more than five Raft elections in 15 minutes.
   - alert: HoldfastFrequentElections
     expr: max(max_over_time(holdfast_raft_term[15m])) - max(min_over_time(holdfast_raft_term[15m])) > 5
     labels: {severity: warning}
     annotations:
       summary: There were more than five Raft elections in 15 minutes.
       description: Check the voters for packet loss, slow disks under their data directories, and CPU starvation.
+  # A request to a volume has waited for more than 30 s, whether or not the cause is known.
   - alert: HoldfastVolumeStalled
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_oldest_request_seconds) > 30
     labels: {severity: critical}
     annotations:
       summary: A request to volume {{ $labels.volume }} has waited for more than 30 s.
-      description: Run `holdfast why` with this name. If it finds no cause, save `holdfast support` and report it.
+      description: Run `holdfast why` with the volume's name. If it finds no cause, save `holdfast support` and report it.
+  # A node is up, but no exporter can collect its metrics.
   - alert: HoldfastNodeNotScraped
     expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
     for: 10m
@@ -100,6 +112,7 @@ groups:
     annotations:
       summary: Node {{ $labels.node }} is up, but its metrics cannot be collected.
       description: Alerts about the trends of its pools and disks cannot fire. Check that holdfast-web can reach its port 7420.
+  # No exporter can list Kubernetes' objects.
   - alert: HoldfastDiagnosisIncomplete
     expr: max(holdfast_diagnosis_complete) == 0
     for: 10m
@@ -107,6 +120,7 @@ groups:
     annotations:
       summary: No holdfast-web pod can list Kubernetes' objects.
       description: Findings about pods, claims and backup targets raise no alert, and no finding becomes an Event. Read the pods' logs.
+  # Prometheus scrapes no exporter.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_health)
     for: 5m

@@ -14,7 +14,7 @@ metadata:
   namespace: {{ .Release.Namespace }}
   labels: { {{- include "holdfast.labels" . }}}
 ---
-# The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/security.md).
+# The nodes that an administrator has revoked, or admitted with `holdfast node admit` (docs/tasks/security/compromised-node.md).
 apiVersion: v1
 kind: ConfigMap
 metadata:

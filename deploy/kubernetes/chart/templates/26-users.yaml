@@ -1,6 +1,6 @@
 {{- range $role, $verbs := dict "administrator" "view, operate, administer" "observer" "view" }}
 ---
-# For users of the CLI, together with the Role holdfast-relay (docs/security.md).
+# For users of the CLI, together with the Role holdfast-relay (docs/tasks/security/grant-access.md).
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

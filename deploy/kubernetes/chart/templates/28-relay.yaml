@@ -1,4 +1,4 @@
-# Lets a user's `holdfast` reach the nodes through one of their pods (docs/operating.md). Any other command in
+# Lets a user's `holdfast` reach the nodes through one of their pods (docs/tasks/operate/connect.md). Any other command in
 # such a pod would be root on the node, so the last rule puts this role's users under the policy below.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -60,7 +60,7 @@ metadata:
           failureThreshold: 12
 ---
 # The web UI over TLS. It is available once a Secret holdfast-web of type kubernetes.io/tls exists
-# (docs/web.md).
+# (docs/tasks/operate/publish-web-ui.md).
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 {{- if .Values.monitoring.enabled }}
 # For the Prometheus Operator: scrape configuration, alerts and a dashboard
-# (docs/metrics.md).
+# (docs/tasks/operate/monitoring.md).
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:

@@ -1,5 +1,6 @@
 {{- /* RBAC grants a verb on all objects of a kind. These policies hold the controllers, their sidecars and holdfast-web to Holdfast's own
-(docs/security.md). They must allow what the controllers of the previous release do, which run under them during an upgrade. */}}
+(docs/reference/permissions.md). They must allow what the controllers of the previous release do, which run under them during an
+upgrade. */}}
 {{- include "holdfast.policy" (list . "holdfast-taint" "controller") }}
   matchConstraints:
     resourceRules: [{apiGroups: [""], apiVersions: [v1], resources: [nodes], operations: [UPDATE]}]

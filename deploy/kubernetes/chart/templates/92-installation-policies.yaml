@@ -1,5 +1,5 @@
 {{- /* These policies refuse, by whatever route it is applied, a change that would take storage from running pods
-(docs/decisions/0129-installed-from-git.md). No policy can refuse the deletion of a policy, but a finalizer keeps it in effect. */}}
+(docs/internals/decisions/installation.md). No policy can refuse the deletion of a policy, but a finalizer keeps it in effect. */}}
 
 {{- /* A policy up to its matchConstraints, and its binding. It is checked once for each parameter, so it is lifted when there is none.
 Takes (list ROOT NAME SELECTOR). */}}

@@ -49,7 +49,7 @@ async fn check(node: &Node, caller: &Caller, path: &str) -> Result<(), Status> {
 
 /// A user's client connects to the Unix socket without its certificate if that, or the node's, is not valid.
 fn refusal(node: &Node, caller: &Caller, path: &str) -> Status {
-    let advice = "use an administrator's credentials (docs/security.md)";
+    let advice = "use an administrator's credentials (docs/tasks/security/grant-access.md)";
     if !matches!(caller, Caller::Local(_)) {
         return denied(format!("{caller} may not call {path}: {advice}"));
     }

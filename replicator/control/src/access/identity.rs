@@ -1,5 +1,5 @@
 //! Keeps a copy of a node, such as a cloned virtual machine, from taking the identity of the node
-//! that is running (R34, docs/decisions/0088-copied-nodes.md).
+//! that is running (R34, docs/internals/decisions/membership.md).
 //!
 //! A copy has the same id, certificate and pools, and differs only in its address. A node may also
 //! change its address, but then nothing answers as that node at the former one. So a claim from a
@@ -38,7 +38,7 @@ const MAX_DUPLICATES: usize = 8;
 #[derive(Clone, Copy, Debug, Error)]
 #[error(
     "node {node} is already running at {running_at}, so the replicator at {address} is refused as a \
-     copy of it; stop one of the two machines, and see \"A node was copied\" in docs/recovery.md"
+     copy of it; stop one of the two machines, and see docs/tasks/recover/copied-node.md"
 )]
 pub struct Duplicate {
     pub node: NodeId,

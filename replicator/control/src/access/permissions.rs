@@ -1,5 +1,5 @@
-//! Which role may make which call (docs/security.md has the same table). A call that is in no list is for
-//! administrators only. The checks of arguments are in `caller` and `peer`.
+//! Which role may make which call (docs/reference/permissions.md has the same table). A call that
+//! is in no list is for administrators only. The checks of arguments are in `caller` and `peer`.
 
 use credentials::Subject;
 use types::NodeId;
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
     use types::{GroupSnapshotId, VolumeId};
 
-    /// Each cell of the table in docs/security.md.
+    /// Each cell of the table in docs/reference/permissions.md.
     #[test]
     fn each_role_may_make_only_its_calls() {
         let here = NodeId(1);

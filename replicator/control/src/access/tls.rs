@@ -1,5 +1,5 @@
 //! Maintains this node's TLS state: renews its certificate, rejects removed nodes and finishes CA
-//! rotations (docs/decisions/0034-ca-rotation.md).
+//! rotations (docs/internals/decisions/certificates.md).
 
 use crate::clock::system_time;
 use crate::events::Events;
@@ -65,7 +65,7 @@ fn overdue(identity: &TlsIdentity, now: SystemTime) -> Option<Notice> {
     // With certificates that last for years, half the lifetime is too early for a warning.
     (left <= identity.renewal_interval() * WARNING_PERIODS && days < 30).then(|| Notice {
         reason: "CertificateNotRenewed".into(),
-        message: format!("this node's certificate expires in {days} days and has not been renewed; without it the node cannot connect to the cluster. See docs/security.md"),
+        message: format!("this node's certificate expires in {days} days and has not been renewed; without it the node cannot connect to the cluster. See docs/reference/certificates.md"),
         warning: true,
         ..Notice::default()
     })
@@ -78,7 +78,8 @@ fn ca_expiring(identity: &TlsIdentity, now: SystemTime) -> Option<Notice> {
     (days < CA_WARNING_DAYS).then(|| Notice {
         reason: "CaExpiring".into(),
         message: format!(
-            "the cluster's CA expires in {days} days; rotate it as in docs/security.md"
+            "the cluster's CA expires in {days} days; rotate it as in \
+             docs/tasks/security/rotate-ca.md"
         ),
         warning: true,
         ..Notice::default()

@@ -1,5 +1,5 @@
 //! Tells a volume's owner about damaged blocks, and records the lost ones in Raft
-//! (docs/decisions/0091-checks-and-lost-blocks.md).
+//! (docs/internals/decisions/lost-blocks.md).
 
 use super::part::COMMAND_TIMEOUT;
 use crate::node::Node;

@@ -83,7 +83,7 @@ impl Export<'_> {
 
 /// Sends `regions` as they are stored, until the client disconnects. Unless `list_lost` is set, a block that no
 /// replica can read is an error. `bandwidth_limit` is in bytes per second, or 0. The pools pace these reads
-/// like any bulk work (decision 101).
+/// like any bulk work (docs/internals/decisions/backups.md).
 pub(crate) async fn send_regions(
     node: &Node,
     snapshot: SnapshotId,

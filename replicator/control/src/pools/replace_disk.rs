@@ -1,4 +1,4 @@
-//! Puts a blank disk in the place of a dead one (docs/decisions/0052-disk-errors.md).
+//! Puts a blank disk in the place of a dead one (docs/internals/decisions/outages.md).
 //!
 //! The disk is formatted first, so that an unusable one changes nothing in the metadata. The new
 //! pool's id shows which pool it replaces, so that an interrupted call can be repeated.

@@ -1,5 +1,5 @@
 //! Schedules the scrub of a pool's metadata, and words its findings
-//! (docs/decisions/0119-redundant-pool-metadata.md).
+//! (docs/internals/decisions/pool-format.md).
 
 use super::disks::Disk;
 use client::api::Notice;

@@ -1,5 +1,5 @@
 //! Shuts the pools down cleanly when the daemon stops, so that the next daemon trusts all their checksums
-//! (docs/decisions/0092-unverified-blocks.md). A pool that takes too long is left as after a crash.
+//! (docs/internals/decisions/repair.md). A pool that takes too long is left as after a crash.
 
 use super::part::Pools;
 use core::time::Duration;

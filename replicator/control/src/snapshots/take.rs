@@ -58,7 +58,7 @@ pub(crate) async fn take<'s>(
     Ok((attempt(snapshots, volume, snapshot, wanted, None).await?, protection))
 }
 
-/// Takes snapshots of different `volumes` at one moment (docs/decisions/0081-group-snapshots.md).
+/// Takes snapshots of different `volumes` at one moment (docs/internals/decisions/snapshots.md).
 /// They are hidden until all are ready, so after a failure any leader deletes them as unreferenced.
 pub(crate) async fn take_group(
     snapshots: &Snapshots,

@@ -1,5 +1,5 @@
 //! Tracks the writes that are not sent to a resync target because its resync has yet to reach their
-//! region. The resync copies them when it gets there (R21, `docs/decisions/tuning.md`).
+//! region. The resync copies them when it gets there (R21, `docs/internals/decisions/resync.md`).
 
 use std::collections::BTreeMap;
 use types::{REGION, dirty_chunks};

@@ -1,5 +1,5 @@
 //! Decides which writes are durable ones, and which members a flush must therefore be sent to (R29,
-//! decision 133).
+//! docs/internals/decisions/replication.md).
 //!
 //! A write is sent as a durable one to a member whose disk has no cache, because that is free, and to all
 //! members if a flush is expected next. Its reply says as much as that of a flush.

@@ -1,6 +1,6 @@
 //! Predicts the user's flushes, so that the write before one can be made durable at once, and the flush
-//! needs no message (docs/decisions/0133-durable-writes.md). A wrong prediction makes one write wait for a
-//! sync, and correctness never depends on it.
+//! needs no message (docs/internals/decisions/replication.md). A wrong prediction makes one write
+//! wait for a sync, and correctness never depends on it.
 
 /// The number of correct predictions required before one is acted on.
 const MIN_CONFIDENCE: u8 = 3;

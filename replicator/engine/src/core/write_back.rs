@@ -1,4 +1,5 @@
-//! Acknowledges a small write as soon as the local replica has it (R28, decision 59).
+//! Acknowledges a small write as soon as the local replica has it (R28,
+//! docs/internals/decisions/replication.md).
 //!
 //! Such a write is *unreplicated*. It stays in the in-flight table, with its range lock and its era,
 //! until all members have it. Resyncs, snapshots, eras, timeouts and the stop therefore treat it like

@@ -1,5 +1,5 @@
 //! Holds back the error of a read that no ISR member can answer, while a returning replica may have the block
-//! (docs/decisions/0122-slow-and-merged-read-errors.md).
+//! (docs/internals/decisions/repair.md).
 //!
 //! Applications take an error as final: PostgreSQL's recovery ends at the first block of its log that it
 //! cannot read. The wait is limited, because a resync may take hours and need not cure the block.

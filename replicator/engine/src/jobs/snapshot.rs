@@ -8,7 +8,7 @@
 //!
 //! Closing the era first leaves little to sync during the pause. If that is slow, the members may not be
 //! keeping up with the checksums of scattered writes, and are asked to slow those down until they have
-//! caught up (docs/decisions/0100-bounded-steps.md).
+//! caught up (docs/internals/decisions/snapshots.md).
 //!
 //! If a member is disconnected or refuses, the snapshot is aborted. Raft never records it as ready, so
 //! the control plane drops it from the other members.
@@ -20,10 +20,10 @@
 //! enough several times, the resync is *outrun*, and snapshots are refused until it has ended (R27).
 //!
 //! A member of a group also waits at each [`Barrier`]. It succeeds only if it still holds its writes
-//! when it learns that all members hold theirs (docs/decisions/0081-group-snapshots.md).
+//! when it learns that all members hold theirs (docs/internals/decisions/snapshots.md).
 //!
 //! A revert takes the same steps with another request, because it too must reach all members between the
-//! same two writes, and must not be missed by a target (docs/decisions/0080-revert-in-place.md).
+//! same two writes, and must not be missed by a target (docs/internals/decisions/snapshots.md).
 
 use crate::api::{Barrier, Output, SnapshotError, SnapshotTaken};
 use crate::core::{

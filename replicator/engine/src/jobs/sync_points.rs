@@ -1,5 +1,5 @@
 //! Sends sync points, which let the replicas clear old entries from their dirty bitmaps while all
-//! of them are in sync (R19, `docs/decisions/tuning.md`).
+//! of them are in sync (R19, `docs/internals/decisions/resync.md`).
 //!
 //! A point is sent only after all replicas have answered the previous one, and every change started
 //! until then has finished. At that moment, the replicas can differ only in changes that reached

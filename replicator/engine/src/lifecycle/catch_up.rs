@@ -1,5 +1,5 @@
 //! Copies the writes that a crashed engine left unreplicated from the local member to another one, so that
-//! the other can be the source of the attach (R28, docs/decisions/0094-damage-and-crashes.md).
+//! the other can be the source of the attach (R28, docs/internals/decisions/replication.md).
 //!
 //! That is better than using the local member, whose recent checksums were lost in the same crash. The copy
 //! only completes writes that were on their way, so it can be interrupted at any point.

@@ -1,4 +1,4 @@
-//! Sync points, and resyncs based on the dirty bitmaps (R19, `docs/decisions/tuning.md`).
+//! Sync points, and resyncs based on the dirty bitmaps (R19, `docs/internals/decisions/resync.md`).
 
 use super::attach::ms;
 use super::world::World;

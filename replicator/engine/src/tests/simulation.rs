@@ -149,7 +149,8 @@ fn rot(world: &mut World) {
 }
 
 /// A crash takes the checksums of recently written regions, so a flipped bit there could be served, or be
-/// taken for a write that has not arrived. Those are known gaps (decisions 92 and 40), so the disk reports it.
+/// taken for a write that has not arrived. Those are known gaps (docs/internals/decisions/repair.md
+/// and docs/internals/decisions/redirect-on-write.md), so the disk reports it.
 fn turn_hidden_rot_into_bad_sectors(replica: &mut Host) {
     for block in HOT {
         if replica.could_hide_rot(block) {

@@ -1,5 +1,5 @@
 //! Keeps the replicas that may have the last intact copy of a block (R37,
-//! docs/decisions/0117-the-last-copy.md).
+//! docs/internals/decisions/lost-blocks.md).
 //!
 //! A replica that was copied in full has been read in full, so it can replace another at once. In three
 //! cases, nothing shows that the remaining replicas have every block:

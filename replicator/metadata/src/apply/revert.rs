@@ -1,5 +1,5 @@
 //! Applies the commands that put a volume back to one of its snapshots
-//! (docs/decisions/0080-revert-in-place.md).
+//! (docs/internals/decisions/snapshots.md).
 
 use super::change::{Change, OK, find, find_at};
 use super::refusals::{check_name, invalid, not_live, wrong_state};

@@ -1,5 +1,5 @@
 //! Recognises the pools whose history the recovery's Raft state lacks, because a quorum was restored from
-//! images and has moved on since (R32, docs/decisions/0124-timelines.md).
+//! images and has moved on since (R32, docs/internals/decisions/recovery.md).
 //!
 //! # Example
 //!

@@ -15,7 +15,7 @@ const SHARE: u64 = 128;
 pub(super) const MIN_GUARD: u64 = MIN_POOL / SHARE;
 /// More than the 100 MiB that common recipes for clearing a disk overwrite.
 pub(super) const MAX_GUARD: u64 = 128 << 20;
-/// A replica takes about 1 KiB and a snapshot about 200 bytes (docs/limits.md).
+/// A replica takes about 1 KiB and a snapshot about 200 bytes (docs/reference/limits.md).
 const MAX_CATALOG: u64 = 16 << 20;
 const MIN_LOG_BLOCKS: u64 = 64;
 /// Formatting clears both logs, and opening reads one.

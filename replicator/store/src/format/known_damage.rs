@@ -1,5 +1,5 @@
 //! The list of damaged blocks in the spare words at the end of a checksum page
-//! (docs/decisions/0094-damage-and-crashes.md).
+//! (docs/internals/decisions/repair.md).
 //!
 //! A crash makes the checksums of recently written regions unknown. An entry names the damaged content,
 //! so it needs no ordering with writes: a block that has been overwritten no longer matches it.

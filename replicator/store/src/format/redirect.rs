@@ -1,5 +1,5 @@
 //! The on-disk description of a redirect extent, which holds only the blocks written since a
-//! snapshot (docs/decisions/0040-redirect-on-write.md).
+//! snapshot (docs/internals/decisions/redirect-on-write.md).
 
 use types::{BLOCK, EngineInstance, REGION, content_hash, crc32c};
 

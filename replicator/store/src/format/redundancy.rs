@@ -1,4 +1,4 @@
-//! The two formats of a metadata area (docs/decisions/0119-redundant-pool-metadata.md).
+//! The two formats of a metadata area (docs/internals/decisions/pool-format.md).
 //!
 //! ```text
 //! plain       header | body | log block 0 | log block 1 | …

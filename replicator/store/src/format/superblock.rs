@@ -16,7 +16,7 @@ use super::redundancy::{AreaFormat, LogArea};
 use crate::error::OpenError;
 
 const MAGIC: [u8; 8] = *b"HOLDFAST";
-/// The bits of [`Superblock::features`] that this build knows. docs/formats.md lists them.
+/// The bits of [`Superblock::features`] that this build knows (docs/internals/formats.md).
 const KNOWN_FEATURES: u64 = 1 | 2 | 4;
 /// The bit of [`crate::PoolFeature::RedundantJournal`].
 pub(crate) const REDUNDANT_JOURNAL: u64 = 2;

@@ -1,4 +1,4 @@
-//! The blocks that the disk has failed to read (docs/decisions/0122-slow-and-merged-read-errors.md).
+//! The blocks that the disk has failed to read (docs/internals/decisions/repair.md).
 //!
 //! A disk may retry a bad sector for 30 s, and serve nothing else meanwhile. So a failure is remembered,
 //! and answers later reads of the block. It expires, because the sector may become readable again, and a

@@ -1,5 +1,5 @@
 //! Slows down the writes of a replica until its checksum write-out has caught up, so that a snapshot
-//! finds little left to write (docs/decisions/0100-bounded-steps.md).
+//! finds little left to write (docs/internals/decisions/snapshots.md).
 //!
 //! A random write to a large volume takes one disk operation, and modifies a checksum page that takes
 //! three. A writer that keeps the disk busy therefore outruns the write-out. While a replica catches up,

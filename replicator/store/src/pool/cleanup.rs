@@ -1,5 +1,5 @@
 //! Returns the extents that changes have freed to the allocator, and drives the cleanup after removals
-//! (docs/decisions/0100-bounded-steps.md).
+//! (docs/internals/decisions/extent-maps.md).
 
 use types::plant::{Bug, planted};
 

@@ -1,4 +1,4 @@
-//! The disk I/O that finds, repairs and marks damaged blocks (docs/decisions/0091-checks-and-lost-blocks.md).
+//! The disk I/O that finds, repairs and marks damaged blocks (docs/internals/decisions/repair.md).
 
 use types::{BLOCK, Buf, BufMut, EngineInstance, Instant, REGION, crc32c};
 

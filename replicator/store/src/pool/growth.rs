@@ -1,4 +1,4 @@
-//! Grows an open pool (docs/decisions/0074-pools-grow-by-groups.md).
+//! Grows an open pool (docs/internals/decisions/pool-format.md).
 //!
 //! ```text
 //! read the label ──▶ read the new end ──▶ update the superblocks ──▶ rewrite the label

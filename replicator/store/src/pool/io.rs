@@ -1,6 +1,6 @@
 //! Tracks in-flight disk operations and their purpose.
 //!
-//! This file also decides what a disk error means (R13, docs/decisions/0052-disk-errors.md):
+//! This file also decides what a disk error means (R13, docs/internals/decisions/outages.md):
 //!
 //! | operation | error | consequence |
 //! |---|---|---|

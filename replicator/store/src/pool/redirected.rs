@@ -1,5 +1,5 @@
 //! Tracks redirected blocks from submission until their confirmation is durable
-//! (docs/decisions/0040-redirect-on-write.md).
+//! (docs/internals/decisions/redirect-on-write.md).
 //!
 //! ```text
 //! arriving ──────▶ written ──────▶ syncing ──────▶ confirmed ──────▶ forgotten

@@ -1,4 +1,4 @@
-//! Finds out which blocks of a failed read are unreadable (docs/decisions/0122-slow-and-merged-read-errors.md).
+//! Finds out which blocks of a failed read are unreadable (docs/internals/decisions/repair.md).
 //!
 //! An error says little. The kernel merges adjacent reads that are in flight together, and fails all of
 //! them if one block is bad. So a block counts as unreadable only if it fails in an *isolated* read: one of

@@ -1,5 +1,5 @@
 //! Reads the metadata of an open pool back, and rewrites what is damaged
-//! (docs/decisions/0119-redundant-pool-metadata.md).
+//! (docs/internals/decisions/pool-format.md).
 //!
 //! ```text
 //! label ──▶ superblocks, checkpoints, log ──▶ catalogs ──▶ checksum pages of used extents

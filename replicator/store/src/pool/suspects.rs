@@ -1,5 +1,5 @@
 //! The regions in which a read has met damage, until an engine checks them
-//! (docs/decisions/0122-slow-and-merged-read-errors.md).
+//! (docs/internals/decisions/repair.md).
 //!
 //! Only an engine can repair a block, but it may never see the error: the reader may be a backup or a merge,
 //! or the engine may have stopped waiting for a slow disk.

@@ -1,5 +1,5 @@
 //! The regions in which a crash has left blocks without a trusted checksum, until an engine has compared
-//! them with the other replicas (docs/decisions/0092-unverified-blocks.md).
+//! them with the other replicas (docs/internals/decisions/repair.md).
 
 use std::collections::BTreeMap;
 

@@ -153,7 +153,7 @@ fn records_keep_their_bytes() {
     assert_eq!(
         types::crc32c(&bytes),
         105_387_151,
-        "a released record has changed; see docs/formats.md"
+        "a released record has changed; see docs/internals/formats.md"
     );
 }
 

@@ -1,5 +1,5 @@
 //! Decides which extents are [merged](super::merge) next, and in which direction
-//! (docs/decisions/0102-thin-extents-are-copied-back.md).
+//! (docs/internals/decisions/redirect-on-write.md).
 //!
 //! Without [`PoolFeature::CopyBack`], or near the pool's limit, every redirect extent is merged. Otherwise a
 //! logical extent is left alone unless it is in one of the queues of the [`Backlog`].

@@ -1,5 +1,5 @@
 //! Check requests, which report the state of each block of a region
-//! (docs/decisions/0091-checks-and-lost-blocks.md).
+//! (docs/internals/decisions/repair.md).
 
 use types::{BLOCK, REGION, in_bounds};
 use wire::{Block, Digest, Reply, WireError};

@@ -1,5 +1,5 @@
 //! The dirty bitmap: the chunks of each replica that changed since all replicas were last known to
-//! be identical (R19, docs/decisions/tuning.md).
+//! be identical (R19, docs/internals/decisions/resync.md).
 //!
 //! It is kept only in memory. Without it, a resync finds the same differences from write-intent
 //! records and hashes, more slowly.
@@ -83,7 +83,7 @@ impl DirtyBitmaps {
     }
 
     /// Called before the write-intent records of these regions are set. A replica that is resynced
-    /// from this one needs those records too (docs/decisions/0007-resync-by-write-intent.md), and
+    /// from this one needs those records too (docs/internals/decisions/resync.md), and
     /// one dirty chunk is enough to get a region listed.
     pub(super) fn marked(&mut self, index: ReplicaIndex, bytes: Range<u64>) {
         let map = self.replicas.entry(index).or_default();

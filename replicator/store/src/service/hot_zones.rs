@@ -1,5 +1,5 @@
 //! Sets the write-intent records of whole zones that receive scattered writes, so that those do not
-//! wait for a sync in every region and every era (R17, docs/decisions/0071-hot-zones.md).
+//! wait for a sync in every region and every era (R17, docs/internals/decisions/resync.md).
 //!
 //! A record without a write loses no data, but has a price after a crash: its region is compared
 //! with another replica, and its checksums are not trusted. At most `ZONE / HOT` regions are marked

@@ -1,5 +1,5 @@
 //! Merges redirect extents with their bases in the background
-//! (docs/decisions/0040-redirect-on-write.md).
+//! (docs/internals/decisions/redirect-on-write.md).
 //!
 //! ```text
 //! sleep ──▶ read the bases ──▶ fill the holes ──▶ checksum write-out and sync ──▶ log `Merged`
@@ -13,9 +13,9 @@
 //! Reads of it keep failing until it is rewritten, or repaired from another replica.
 //!
 //! Merging a sparse extent fills its holes with zeros. That happens only if the pool has too many,
-//! or if a writer had to wait in it (docs/decisions/0070-sparse-extents.md).
+//! or if a writer had to wait in it (docs/internals/decisions/redirect-on-write.md).
 //!
-//! A *copy-back* is a merge in the other direction (docs/decisions/0102-thin-extents-are-copied-back.md):
+//! A *copy-back* is a merge in the other direction (docs/internals/decisions/redirect-on-write.md):
 //!
 //! ```text
 //! wait ──▶ read the extent's blocks ──▶ write them to the base ──▶ write-out and sync ──▶ log `CopiedBack`

@@ -1,4 +1,4 @@
-//! Repair requests, which overwrite a bad block in place (docs/decisions/0091-checks-and-lost-blocks.md).
+//! Repair requests, which overwrite a bad block in place (docs/internals/decisions/repair.md).
 //!
 //! ```text
 //! read the block ──▶ it is bad, and the new data fit its checksum ──▶ write ──▶ reply

@@ -1,4 +1,4 @@
-//! Replaces the head with a copy of a snapshot (docs/decisions/0080-revert-in-place.md).
+//! Replaces the head with a copy of a snapshot (docs/internals/decisions/snapshots.md).
 
 use types::{EraStamp, SnapshotId};
 use wire::{Reply, WireError};

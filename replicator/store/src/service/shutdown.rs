@@ -1,5 +1,5 @@
 //! The clean shutdown of a pool, after which all its checksums are trusted
-//! (docs/decisions/0092-unverified-blocks.md).
+//! (docs/internals/decisions/repair.md).
 //!
 //! ```text
 //! close all sessions ──▶ their I/O ends ──▶ checksum write-out and sync ──▶ superblocks ──▶ answer

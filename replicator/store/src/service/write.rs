@@ -3,8 +3,9 @@
 //!
 //! - An overwrite in a region that was already written in this era costs exactly one disk write.
 //! - The first write to a block that is shared goes to a redirect extent, in parallel with
-//!   its record (docs/decisions/0040-redirect-on-write.md).
-//! - So does the first write to a block of a sparse extent (docs/decisions/0070-sparse-extents.md).
+//!   its record (docs/internals/decisions/redirect-on-write.md).
+//! - So does the first write to a block of a sparse extent
+//!   (docs/internals/decisions/redirect-on-write.md).
 //! - A write that goes entirely to new extents does not wait for its write-intent record.
 
 use std::ops::Range;
@@ -121,7 +122,7 @@ pub(super) fn start(
     let intent_record = pool.record_intent(index, regions(offset, end), stamp);
     // A new extent is reachable only through its map record, which follows the write-intent record
     // in the log. A crash can therefore never keep the data without the intent
-    // (docs/decisions/tuning.md).
+    // (docs/internals/decisions/resync.md).
     if !pool.journal().is_durable(intent_record)
         && !needs_only_new_extents(pool, index, offset, end)
     {

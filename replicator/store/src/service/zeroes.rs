@@ -1,8 +1,8 @@
 //! Discard and write-zeroes requests (R24). Fully covered extents are unmapped. A partly covered
-//! extent gets a zero mark if it is shared (docs/decisions/0134-zero-marks.md), and is otherwise overwritten
-//! in place, so no request takes an extent. Without [`PoolFeature::ZeroMarks`] or capacity in the extent maps,
-//! a shared extent is redirected as for a write. Unallocated ranges do not change, so they do not even need a
-//! write-intent record.
+//! extent gets a zero mark if it is shared (docs/internals/decisions/extent-maps.md), and is
+//! otherwise overwritten in place, so no request takes an extent. Without
+//! [`PoolFeature::ZeroMarks`] or capacity in the extent maps, a shared extent is redirected as for
+//! a write. Unallocated ranges do not change, so they do not even need a write-intent record.
 //!
 //! ```text
 //! log the intent ──▶ wait until durable ──▶ split ──▶ admit ──▶ unmap, mark and write ──▶ reply

@@ -2,7 +2,7 @@
 //!
 //! The first write after a snapshot makes about a dozen lookups in four such maps, at a random
 //! extent. With B-trees, each lookup walks nodes that are not in the CPU cache, and each insertion
-//! moves half a node (docs/decisions/tuning.md).
+//! moves half a node (docs/internals/decisions/tuning.md).
 
 use std::ops::Range;
 

@@ -1,7 +1,8 @@
 //! The work that follows the removal of a replica, a snapshot or a head, and grows with their size.
 //!
 //! It is done in steps, because all I/O of the pool waits during one. It needs no records and is not
-//! persistent: recovery derives it from the removal's record (docs/decisions/0100-bounded-steps.md).
+//! persistent: recovery derives it from the removal's record
+//! (docs/internals/decisions/extent-maps.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The extent maps of related versions, stored together (docs/decisions/0079-clones-share-extents.md).
+//! The extent maps of related versions, stored together (docs/internals/decisions/extent-maps.md).
 //!
 //! ```text
 //! rank            0            1            2            3
@@ -15,7 +15,8 @@
 //! are no chains to follow or to flatten.
 //!
 //! A run may have a *zero mark*: blocks that read as zeros in its versions, whatever the physical extent
-//! holds (docs/decisions/0134-zero-marks.md). Runs that differ only in their marks share that extent.
+//! holds (docs/internals/decisions/extent-maps.md). Runs that differ only in their marks share that
+//! extent.
 
 use std::ops::Range;
 

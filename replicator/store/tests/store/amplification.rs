@@ -1,5 +1,5 @@
 //! Counts the bytes and flushes that reach the disk, with volumes of realistic size. `--nocapture`
-//! prints the figures of docs/benchmarks.md.
+//! prints the figures of docs/internals/benchmarks.md.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! What one unreadable block or one flipped bit costs, anywhere in a pool. docs/reliability.md
-//! publishes the results.
+//! What one unreadable block or one flipped bit costs, anywhere in a pool.
+//! docs/internals/tests/damage.md publishes the results.
 
 mod plain;
 mod scrub;

@@ -1,5 +1,5 @@
-//! The extents of removed versions are freed in steps (docs/decisions/0100-bounded-steps.md). `tests/crash`
-//! cuts power during them, and `tests/terabytes` measures them.
+//! The extents of removed versions are freed in steps (docs/internals/decisions/extent-maps.md).
+//! `tests/crash` cuts power during them, and `tests/terabytes` measures them.
 
 use std::num::NonZeroUsize;
 

@@ -1,4 +1,5 @@
-//! Clones and reverts (docs/decisions/0079-clones-share-extents.md). `tests/crash` cuts power under them.
+//! Clones and reverts (docs/internals/decisions/extent-maps.md). `tests/crash` cuts power under
+//! them.
 
 use store::{Admin, Input, SessionId, StoreError, Usage};
 use types::{BLOCK, Epoch, Era, EraStamp, SnapshotId};

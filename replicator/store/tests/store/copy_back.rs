@@ -1,5 +1,5 @@
-//! Thin redirect extents stay unmerged, and are copied back (docs/decisions/0102-thin-extents-are-copied-back.md).
-//! `tests/crash` cuts power under them.
+//! Thin redirect extents stay unmerged, and are copied back
+//! (docs/internals/decisions/redirect-on-write.md). `tests/crash` cuts power under them.
 
 use kit::Rng;
 use store::{Admin, Input, PoolFeature, SessionId};

@@ -1,4 +1,5 @@
-//! Checks, repairs, lost blocks, and the checksums after a restart (decisions 91 and 92).
+//! Checks, repairs, lost blocks, and the checksums after a restart
+//! (docs/internals/decisions/repair.md).
 
 mod bad_sectors;
 mod requests;

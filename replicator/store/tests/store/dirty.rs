@@ -1,4 +1,4 @@
-//! The dirty bitmap and sync points (R19, docs/decisions/tuning.md).
+//! The dirty bitmap and sync points (R19, docs/internals/decisions/resync.md).
 
 use store::{Admin, SessionId};
 use types::{BLOCK, DIRTY_CHUNK, Epoch, Era};

@@ -106,7 +106,7 @@ fn write_intent_behind_volatile_records_waits_for_a_sync() {
 }
 
 /// This is safe only if the intent precedes the extent's map record in the log
-/// (docs/decisions/tuning.md).
+/// (docs/internals/decisions/resync.md).
 #[test]
 fn write_to_new_extents_does_not_wait_for_its_intent() {
     let rows = [

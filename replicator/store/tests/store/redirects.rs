@@ -1,4 +1,4 @@
-//! Redirect-on-write (docs/decisions/0040-redirect-on-write.md): the cost of writes to shared
+//! Redirect-on-write (docs/internals/decisions/redirect-on-write.md): the cost of writes to shared
 //! extents, and their ordering rules.
 
 use kit::Rng;

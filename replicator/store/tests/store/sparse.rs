@@ -1,5 +1,5 @@
-//! Sparse extents (docs/decisions/0070-sparse-extents.md): unwritten blocks read as zeros, although
-//! the disk has other data there (R23).
+//! Sparse extents (docs/internals/decisions/redirect-on-write.md): unwritten blocks read as zeros,
+//! although the disk has other data there (R23).
 
 use kit::Rng;
 use store::SessionId;

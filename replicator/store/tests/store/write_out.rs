@@ -1,4 +1,5 @@
-//! The checksum write-out on demand: before a snapshot (decision 100) or a shutdown (decision 92).
+//! The checksum write-out on demand: before a snapshot (docs/internals/decisions/snapshots.md) or a
+//! shutdown (docs/internals/decisions/repair.md).
 
 use store::{Admin, FormatOptions, Input, SessionId};
 use types::{BLOCK, Instant};

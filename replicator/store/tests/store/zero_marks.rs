@@ -1,4 +1,4 @@
-//! Zeroing takes no extent (docs/decisions/0134-zero-marks.md).
+//! Zeroing takes no extent (docs/internals/decisions/extent-maps.md).
 
 use kit::Rng;
 use store::{Admin, PoolFeature, SessionId};

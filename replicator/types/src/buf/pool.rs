@@ -5,7 +5,7 @@
 //! grow without bound. Free buffers are cached per thread, which keeps locks off the I/O path.
 //!
 //! Taking a buffer never fails or waits. The budget is enforced where requests are admitted
-//! (`docs/decisions/0062-flow-control.md`); here it limits how many free buffers are kept.
+//! (`docs/internals/decisions/flow-control.md`); here it limits how many free buffers are kept.
 
 use bytemuck::{Pod, Zeroable};
 use core::cell::RefCell;

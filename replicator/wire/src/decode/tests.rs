@@ -248,7 +248,11 @@ fn frames_of_version_1_keep_their_bytes() {
     // Leaves out the versions, and the checksum that covers them.
     let stable = |bytes: Vec<u8>| [&bytes[..4], &bytes[6..60], &bytes[HEADER..]].concat();
     let bytes: Vec<u8> = samples().iter().map(bytes_of).flat_map(stable).collect();
-    assert_eq!(crc32c(&bytes), 2_103_221_943, "a released frame has changed; see docs/formats.md");
+    assert_eq!(
+        crc32c(&bytes),
+        2_103_221_943,
+        "a released frame has changed; see docs/internals/formats.md"
+    );
 }
 
 #[test]

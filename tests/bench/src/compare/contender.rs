@@ -198,9 +198,10 @@ pub async fn start_lab(contender: Contender, dir: &Path, setup: Setup) -> Result
         programs = Some(fs::canonicalize(directory).context("HOLDFAST_BASELINE")?);
     }
     let plan = Plan {
-        // Redirect extents may take a third of a pool (docs/decisions/0040-redirect-on-write.md).
-        // The node plugin limits a filesystem's free space to that of the pools, and fio has
-        // written the whole volume before the database is created on it.
+        // Redirect extents may take a third of a pool
+        // (docs/internals/decisions/redirect-on-write.md). The node plugin limits a filesystem's
+        // free space to that of the pools, and fio has written the whole volume before the database
+        // is created on it.
         pool_bytes: if setup.snapshots { 4 * size } else { size + size / 2 },
         preallocated: is_preallocated(contender, setup),
         disks: setup.hardware.has_disks(),

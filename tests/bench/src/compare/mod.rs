@@ -1,5 +1,5 @@
 //! Compares Holdfast with a bare disk, its last release and other replicated storage
-//! (docs/performance.md).
+//! (docs/reference/performance.md).
 
 mod cold;
 mod contender;

@@ -1,4 +1,4 @@
-//! The results as docs/performance.md: what a user gets, without goals and variants.
+//! The results as docs/reference/performance.md: what a user gets, without goals and variants.
 
 use super::contender::Contender;
 use super::hardware::Hardware;

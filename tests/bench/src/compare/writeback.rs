@@ -1,5 +1,5 @@
 //! The writeback of the page cache beside a reader, on a node without a replica. The kernel's throttling
-//! exempts direct I/O, so no other benchmark meets it (docs/decisions/0128-queue-settings.md).
+//! exempts direct I/O, so no other benchmark meets it (docs/internals/decisions/front-ends.md).
 
 use super::contender::{self, Contender, Setup};
 use super::hardware::{Hardware, set_links};

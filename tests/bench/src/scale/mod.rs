@@ -1,4 +1,5 @@
-//! How the cost of the control plane depends on the number of volumes and nodes (docs/limits.md).
+//! How the cost of the control plane depends on the number of volumes and nodes
+//! (docs/internals/scale.md).
 
 mod members;
 mod on_lab;

@@ -1,4 +1,4 @@
-//! The commands of docs/backup.md on each kind of target, and what they refuse.
+//! The commands of docs/tasks/backups on each kind of target, and what they refuse.
 
 use super::support::{MIB, S3, Site};
 use client::api::create_volume_request::Source;
@@ -7,10 +7,10 @@ use client::credentials::{Credentials, Registrar, Subject, enrolment};
 use serde_json::json;
 use std::os::unix::process::ExitStatusExt as _;
 
-const WITHOUT_HOLDFAST: &str = "Restore without Holdfast";
+const WITHOUT_HOLDFAST: &str = "Write the backup into an image";
 
 fn round_trip(site: &Site) {
-    site.documented("The command line", 0);
+    site.documented("Create, restore and prune backups", 0);
     let first = site.checksum("db");
     assert_eq!(site.checksum("db-copy"), first);
     site.sh("holdfast volume delete db-copy");
@@ -98,7 +98,7 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
          holdfast volume accept-loss copy; holdfast volume export copy -o - | cmp - expected.img
          holdfast volume delete copy; rm db.img; truncate -s 32M db.img"
     ));
-    site.documented("Verification and damage", 0);
+    site.documented("If restic reports damage", 0);
     site.sh("cmp db.img expected.img");
 
     site.backup("create db");
@@ -174,7 +174,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
         .unwrap()
         .replace("/mnt/backups", "target")
         .replace("host db", "host secret"));
-    site.documented(WITHOUT_HOLDFAST, 1);
+    site.documented("Decrypt the image of an encrypted volume", 0);
     site.sh("cmp plain.img image");
 }
 

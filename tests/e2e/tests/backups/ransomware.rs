@@ -1,8 +1,7 @@
-//! The section "Ransomware" of docs/backup.md, on MinIO with a PostgreSQL database.
+//! The commands of docs/tasks/backups/ransomware.md, on MinIO with a PostgreSQL database.
 
 use super::support::Site;
 
-const SECTION: &str = "Ransomware";
 /// The settings of `mc` and `rclone` for the administrator.
 const ADMINISTRATOR: &str = "
     export MC_CONFIG_DIR=$PWD/mc MC_HOST_store=http://$AWS_ACCESS_KEY_ID:$AWS_SECRET_ACCESS_KEY@127.0.0.1:9000
@@ -27,14 +26,14 @@ fn in_database(site: &Site, device: &str, script: &str) -> String {
 async fn a_database_returns_after_every_object_was_deleted() {
     let mut site = Site::new(256).await;
     site.use_target("s3:http://127.0.0.1:9000/vault/home");
-    let documented = |setup: &str, index| {
-        let block = lab::runbook::block(SECTION, index).unwrap();
+    let documented = |setup: &str, heading: &str| {
+        let block = lab::runbook::block(heading, 0).unwrap();
         let block = block.replace("holdfast backup restore", "echo yes | holdfast backup restore");
         site.sh(&format!("exec 2>&1; {ADMINISTRATOR}\n{setup}\n{block}"))
     };
     let as_cluster = |arguments: &str| format!("{AS_CLUSTER} holdfast {arguments}");
     site.sh("s3-server minio minio; mkfs.ext4 -q $DB");
-    documented("", 0);
+    documented("", "Create an append-only bucket");
     assert_eq!(
         site.sh(&as_cluster("--json backup probe")),
         r#"{"append_only":true,"has_repository":false,"versioned":true}"#
@@ -54,7 +53,7 @@ async fn a_database_returns_after_every_object_was_deleted() {
     assert!(site.sh(&as_cluster("backup prune --keep-last 2 2>&1")).contains("append-only"));
     site.refused(&as_cluster("backup delete db --yes"), "does not let these credentials delete");
 
-    assert!(!documented("", 1).contains("freed"));
+    assert!(!documented("", "Prune from another machine").contains("freed"));
     let pruned = site.sh("holdfast backup prune --keep-last 1 --yes 2>&1");
     assert!(pruned.contains("deleted: 1. The bucket is versioned"), "{pruned}");
     assert_eq!(site.sh(&format!("{ADMINISTRATOR}; mc ls store/vault/home/locks/")), "");
@@ -74,7 +73,7 @@ async fn a_database_returns_after_every_object_was_deleted() {
     assert_eq!(left, "");
     site.refused("holdfast backup list", "has no repository");
 
-    documented(&format!("BEFORE={time}"), 2);
+    documented(&format!("BEFORE={time}"), "Restore after an attack");
     site.sh("holdfast volume export db -o db.img");
     let found = in_database(&site, "db.img", "sql 'select count(*) from orders'");
     assert!(found.contains(r#"count = "1001""#), "{found}");

@@ -1,8 +1,9 @@
-//! The section "Get single files" of docs/backup.md, with nbdfuse and the kernel's filesystems.
+//! The commands of docs/tasks/backups/restore-file.md, with nbdfuse and the kernel's filesystems.
 
 use super::support::{MIB, Site};
 
-const SECTION: &str = "Get single files";
+const SERVE: &str = "If you have no Kubernetes cluster";
+const MOUNT: &str = "4. Mount the backup and copy the file";
 
 /// Runs `script` while `serve` runs, and returns the bytes that the server has read from files.
 fn while_serving(site: &Site, serve: &str, script: &str) -> u64 {
@@ -30,8 +31,8 @@ async fn one_file_is_copied_without_fetching_the_others() {
     let state = "find target -printf '%p %T@\n'";
     let before = site.sh(state);
 
-    let block = |index| lab::runbook::block(SECTION, index).unwrap();
-    let fetched = while_serving(&site, &block(0), &block(1));
+    let block = |heading: &str| lab::runbook::block(heading, 0).unwrap();
+    let fetched = while_serving(&site, &block(SERVE), &block(MOUNT));
     site.sh("cmp 2026.pdf original");
     println!("fetched {fetched} bytes");
     assert!((1..20 * MIB).contains(&fetched), "{fetched}");

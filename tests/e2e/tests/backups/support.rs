@@ -117,7 +117,7 @@ impl Site {
         ));
     }
 
-    /// Runs a block of docs/backup.md.
+    /// Runs a block of a page in docs/tasks/backups.
     pub fn documented(&self, section: &str, index: usize) {
         self.sh(&lab::runbook::block(section, index).unwrap().replace("/mnt/backups", self.target));
     }

@@ -1,43 +1,31 @@
-//! Generates the table of faults in docs/troubleshooting.md from the catalogue.
+//! Generates the page that lists the faults of the catalogue.
 
 use super::faults;
 use super::rows::{Expected, expected};
 use lab::soak::{Fault, Victim, When};
-use std::fs;
+use reference::Page;
 
-const GUIDE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/troubleshooting.md");
-const BEGIN: &str = "<!-- Generated from tests/e2e/tests/catalogue: HOLDFAST_BLESS=1 make one TEST=catalogue::guide -->\n\n";
+const PREFACE: &str = "\
+    The lab causes each of these faults under load, alone and in random pairs. The test repairs only \
+    what the first finding of `holdfast status` asks for. It then requires a healthy cluster with the \
+    right data.\n\n\
+    For the cause and the remedy of each condition, see docs/reference/conditions.md.";
 
-/// One line for each diagnosis, with the faults that lead to it.
-fn table() -> String {
-    let mut rows: Vec<(String, Vec<String>)> = Vec::new();
+#[test]
+fn page_matches_its_source() {
+    let mut table = "| Fault | What `holdfast status` says first |\n|---|---|\n".to_owned();
     for kind in faults() {
         let diagnosis = match expected(kind) {
             Expected::Cause { condition, .. } => format!("`{condition}`"),
             Expected::Healthy => "healthy".to_owned(),
             _ => "healthy, because the other replica repairs it".to_owned(),
         };
-        let fault = Fault { victim: Victim::Any, kind, when: When::Steady }.to_string();
-        match rows.iter_mut().find(|(known, _)| *known == diagnosis) {
-            Some((_, faults)) => faults.push(fault),
-            None => rows.push((diagnosis, vec![fault])),
-        }
+        let fault = Fault { victim: Victim::Any, kind, when: When::Steady };
+        table += &format!("| {fault} | {diagnosis} |\n");
     }
-    let mut table = "| Faults | What `status` says first |\n|---|---|\n".to_owned();
-    for (diagnosis, faults) in rows {
-        table += &format!("| {} | {diagnosis} |\n", faults.join("; "));
-    }
-    table
-}
-
-#[test]
-fn guide_lists_each_fault_with_its_diagnosis() {
-    let guide = fs::read_to_string(GUIDE).unwrap();
-    let (before, rest) = guide.split_once(BEGIN).unwrap();
-    let (_, after) = rest.split_once("\n<!--").unwrap();
-    let current = format!("{before}{BEGIN}{}\n<!--{after}", table());
-    if std::env::var_os("HOLDFAST_BLESS").is_some() {
-        return fs::write(GUIDE, current).unwrap();
-    }
-    assert!(guide == current, "docs/troubleshooting.md is out of date: {BEGIN}");
+    let path = "docs/internals/fault-catalogue.md";
+    let mut page = Page::new(path, "Fault catalogue", "tests/e2e/tests/catalogue");
+    page.prose(PREFACE);
+    page.verbatim(&table);
+    page.compare_or_bless();
 }

@@ -56,7 +56,7 @@ async fn an_outage_of_the_switch_or_of_all_disks_is_a_pause() {
 async fn short_outages_drop_no_replica() {
     let switch = [2, 3, 4, 6].into_iter().flat_map(|s| [(SwitchOff, s), (SwitchSilent, s)]);
     // A short outage can start an engine's probation, during which the next one may drop a replica
-    // (docs/limits.md). So each gets its own cluster.
+    // (docs/reference/limits-faults.md). So each gets its own cluster.
     for outage in switch {
         nothing_changes(true, &[outage]).await;
     }

@@ -82,7 +82,7 @@ async fn brief_errors_of_all_disks_lose_no_flushed_write() {
     }
     assert_eq!(read(&lab, 3, &detached).await, 7);
     identical(&lab, &busy, 3).await;
-    assert!(runbook(&lab, "A disk returned I/O errors", 0).contains("PoolReopened"));
+    assert!(runbook(&lab, "See what happened to the disk", 0).contains("PoolReopened"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -184,7 +184,8 @@ async fn a_blank_disk_replaces_a_dead_one() {
     disk.write_all_at(&[0; 4096], 0).unwrap();
     assert!(replace("--dry-run").unwrap().contains("ONLY REPLICA LOST: single"));
     status_says(&lab, "the disk of n2 is blank").await;
-    assert!(runbook(&lab, "A disk is dead", 0).contains("Rebuilt from other replicas: db"));
+    let printed = runbook(&lab, "If the new disk has the path of the old disk", 0);
+    assert!(printed.contains("Rebuilt from other replicas: db"));
     status_says(&lab, "no in-sync replica is reachable: single").await;
     lab.client(1).unwrap().delete_volume(&single).await.unwrap();
     healthy(&lab).await;

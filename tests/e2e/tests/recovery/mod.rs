@@ -1,4 +1,4 @@
-//! The accidents of docs/recovery.md on a lab, and the runbook's way out of each.
+//! The accidents of docs/tasks/recover on a lab, and the runbook's way out of each.
 
 mod disks;
 mod full_filesystem;

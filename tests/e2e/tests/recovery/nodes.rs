@@ -89,7 +89,7 @@ async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
         assert_eq!(read(&lab, 1, &single).await, 9);
     }
     voters_are(&lab, &[1, 3, 4]).await;
-    runbook(&lab, "A node was renamed, or its disk was moved", 0);
+    runbook(&lab, "Let the new node take over", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +117,7 @@ async fn rolled_back_machine_rejoins_and_serves_no_old_data() {
         engine.detach_volume(&db).await.unwrap();
     }
     healthy(&lab).await;
-    runbook(&lab, "A node was reinstalled or rolled back", 0);
+    runbook(&lab, "Start the node with its pool", 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,7 +152,7 @@ async fn dead_node_is_removed_unless_it_has_the_last_replica() {
     assert!(refusal().contains("volume \"single\"") && !refusal().contains("salvage"));
     holdfast(&lab, &["volume", "delete", "single"]).unwrap();
     assert!(status_says(&lab, "holdfast node remove n3 --force").await.contains("add a node"));
-    runbook(&lab, "A node is gone permanently", 0);
+    runbook(&lab, "Remove the node at once", 0);
 
     // The removed node has no quorum, but must not take over.
     lab.start(3).unwrap();
@@ -169,7 +169,7 @@ async fn dead_node_is_removed_unless_it_has_the_last_replica() {
     // Of the two that are left, the learner can take over from the voter.
     voters_are(&lab, &[1]).await;
     lab.crash(1).unwrap();
-    runbook(&lab, "Most nodes are gone permanently", 0);
+    runbook(&lab, "1. Recover the cluster from the survivors", 0);
     assert_eq!(read(&lab, 2, &db).await, 1);
 }
 

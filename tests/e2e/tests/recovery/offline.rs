@@ -6,8 +6,9 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
-const LABEL: &str = "A pool's partition table was overwritten";
-const OFFLINE: &str = "Nothing runs at all";
+const LABEL: &str = "If the disk has new partitions or a filesystem";
+const VERIFY: &str = "1. List and verify the volumes on the disk";
+const EXPORT: &str = "2. Export a volume from the disk";
 const POOL_BYTES: u64 = 256 << 20;
 
 /// Runs commands in the lab's directory, with `$POOL` set to the pool device of node 1.
@@ -133,8 +134,8 @@ async fn volumes_are_exported_from_the_read_only_disk_of_a_crashed_node() {
     let device =
         shell.run("dd if=$POOL of=disk bs=1M iflag=direct conv=sparse; losetup -rf --show disk");
     shell.0 += &format!("\nPOOL={device}");
-    assert!(shell.runbook(OFFLINE, 0).contains("No damaged data"));
-    shell.runbook(OFFLINE, 1);
+    assert!(shell.runbook(VERIFY, 0).contains("No damaged data"));
+    shell.runbook(EXPORT, 0);
     for (name, byte) in [("nightly.raw", 1), ("db.raw", 2), ("vault.raw", 3)] {
         assert_image(&lab, name, byte);
     }

@@ -7,8 +7,8 @@ use lab::Lab;
 use std::fs;
 use std::time::Duration;
 
-const MOST_NODES: &str = "Most nodes are gone permanently";
-const ALL_LOGS: &str = "All Raft logs are gone or were rolled back";
+const MOST_NODES: &str = "1. Recover the cluster from the survivors";
+const ALL_LOGS: &str = "Rebuild the metadata";
 
 /// Crashes all nodes, calls `change` for each, and starts them again.
 fn restart_all(lab: &Lab, change: impl Fn(u64)) {
@@ -53,7 +53,7 @@ async fn removed_former_members_do_not_form_a_second_cluster() {
     lab.crash(2).unwrap();
     lab.crash(3).unwrap();
     runbook(&lab, MOST_NODES, 0);
-    runbook(&lab, MOST_NODES, 1);
+    runbook(&lab, "2. Replace the absent nodes", 0);
 
     let suspension =
         async |node| lab.local_client(node).unwrap().get_node().await.unwrap().suspended;
@@ -205,7 +205,7 @@ async fn separately_recovered_nodes_keep_their_data_until_the_operator_chooses()
     let other = holdfast(&lab, &["cluster", "recover", "--keep", "n2", "--dry-run"]).unwrap();
     assert!(other.contains("recovery of n1, n3 is superseded"), "{other}");
 
-    runbook(&lab, "Two sides were recovered separately", 0);
+    runbook(&lab, "Choose the side to keep", 0);
     status_says(&lab, "the pool of n2 holds orphans").await;
     lab.wait_ready(1..=3).await.unwrap();
     assert_eq!(read(&lab, 2, &db).await, 1);

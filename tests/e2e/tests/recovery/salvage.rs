@@ -7,8 +7,7 @@ use serde_json::Value;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 
-const SALVAGE: &str = "The last in-sync replica is gone";
-const ORPHANS: &str = "A pool holds data that the cluster does not know";
+const SALVAGE: &str = "Continue from the older replica";
 
 fn run(lab: &Lab, line: &str) -> String {
     holdfast(lab, &line.split(' ').collect::<Vec<_>>()).unwrap()
@@ -97,8 +96,8 @@ async fn salvaged_volume_continues_and_its_newer_replica_returns_as_an_orphan() 
     assert!(refused(&lab, "orphan adopt db --name logs --yes").contains("no other volume"));
     eventually("three orphans", async || Ok(orphans().len() == 3)).await.unwrap();
 
-    runbook(&lab, ORPHANS, 0);
-    runbook(&lab, ORPHANS, 1);
+    runbook(&lab, "Adopt an orphan", 0);
+    runbook(&lab, "Delete an orphan", 0);
     run(&lab, "orphan adopt vault --yes");
     assert_eq!(orphans().len(), 0);
     assert_eq!(read(&lab, 3, &id_of(&lab, "db-newer").await).await, 2);

@@ -10,7 +10,6 @@ use std::io::Write as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::process::{Child, Command, Stdio};
 
-const SECTION: &str = "Export and import a volume";
 const MIB: u64 = 1 << 20;
 
 fn shell(lab: &Lab, script: &str) -> Command {
@@ -50,11 +49,11 @@ async fn the_runbook_copies_a_volume_in_use_and_a_snapshot() {
     let db = create(&lab, "db", &[1, 2]).await;
     let client = lab.client(1).unwrap();
     write(&lab, 3, &db, 7).await;
-    runbook(&lab, SECTION, 0);
+    runbook(&lab, "Copy a volume through an image file", 0);
     let image = lab.layout.dir.join("db.img").metadata().unwrap();
     assert!(image.len() == SIZE && image.blocks() * 512 < 5 * MIB, "{image:?}");
     write(&lab, 3, &db, 8).await;
-    runbook(&lab, SECTION, 1);
+    runbook(&lab, "Copy a snapshot through a pipe", 0);
     for (name, byte) in [("db-copy", 7), ("db-monday", 8)] {
         let copy = client.find_volume(name).await.unwrap();
         assert_eq!(read(&lab, 1, &copy.volume_id).await, byte);

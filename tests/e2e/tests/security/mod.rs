@@ -1,4 +1,5 @@
-//! Authentication, authorization and encryption on real nodes under write load (docs/security.md).
+//! Authentication, authorization and encryption on real nodes under write load
+//! (docs/internals/tests/security.md).
 
 mod access_control;
 mod certificates;

@@ -61,7 +61,7 @@ async fn acknowledged_operations_survive_a_power_cut_on_xfs() {
     operations_survive_a_power_cut("xfs").await;
 }
 
-/// WAL mode cannot work across nodes, so docs/shared-volumes.md advises this one.
+/// WAL mode cannot work across nodes, so docs/reference/shared-volumes.md advises this one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "only in `make prove`"]
 async fn sqlite_with_a_rollback_journal_keeps_the_rows_of_both_nodes() {

@@ -15,6 +15,7 @@ const RESTORE: &str = include_str!("../../../../examples/backup-restore.yaml");
 const OR_EMPTY: &str = include_str!("../../../../examples/backup-restore-or-empty.yaml");
 const CLASS: &str = include_str!("../../../../examples/storageclass-encrypted.yaml");
 const SECRET: &str = "---\n{apiVersion: v1, kind: Secret, metadata: {name: volume-key}, stringData: {passphrase: kept outside the cluster}}";
+const CREATE_SECRET: &str = "1. Create the backup key and its Secret";
 const EXAMPLE_HOST: &str = "https://s3.example.org";
 
 /// Runs a script on the administrator's machine, which is in the network of the lab's `kubectl`.
@@ -116,7 +117,7 @@ fn database_returns_from_a_scheduled_backup() {
         shows(cluster, "events -n default", "TestFailed");
         says(cluster, "why nightly", "Secret offsite");
         says(cluster, "status", "schedule nightly fails");
-        documented("Schedule backups");
+        documented(CREATE_SECRET);
     });
     shows(cluster, &format!("events -n {NAME}"), "StartedEmpty");
     let ledger = Ledger::start(cluster, &namespace, &nodes[0]).unwrap();
@@ -182,7 +183,7 @@ fn database_returns_from_a_scheduled_backup() {
     // The same manifests as in the first deployment, while S3 is still away.
     kubectl(cluster, &format!("create namespace {NAME}"));
     namespace.apply(&format!("{CLASS}---\n{target}")).unwrap();
-    let secret = lab::runbook::block("Schedule backups", 0).unwrap();
+    let secret = lab::runbook::block(CREATE_SECRET, 0).unwrap();
     sh(cluster, &secret[secret.find("kubectl create secret").unwrap()..]);
     let mut server = String::new();
     let postgres = deploy(cluster, &namespace, || {
@@ -191,7 +192,7 @@ fn database_returns_from_a_scheduled_backup() {
     });
     assert_has_rows(&postgres, 0, &rows);
 
-    println!("{}", documented("Restore"));
+    println!("{}", documented("Restore all claims with one command"));
     shows(cluster, &format!("pvc -n {NAME} -l app=pg"), "data-pg-1");
     kubectl(cluster, &format!("scale statefulset/pg -n {NAME} --replicas=2"));
     postgres.ready(1).unwrap();

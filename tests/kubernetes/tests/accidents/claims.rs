@@ -28,7 +28,7 @@ fn volume_returns_to_its_claim_and_displaces_no_other() {
     postgres.scale(0).unwrap();
     run("delete pvc/data-pg-0");
     wait(&volume, "Released");
-    assert!(runbook(&cluster, "Kubernetes was rebuilt", 0).contains("rebind"));
+    assert!(runbook(&cluster, "2. Recreate the claims", 0).contains("rebind"));
     wait("pvc/data-pg-0", "Bound");
 
     // The application starts before its volume is adopted.

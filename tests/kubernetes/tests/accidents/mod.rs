@@ -1,5 +1,5 @@
-//! Accidents from docs/recovery.md, repaired with its commands while PostgreSQL keeps a ledger. The
-//! scenarios reinstall nodes and Kubernetes itself, so they run only on the lab, one at a time.
+//! Accidents from docs/tasks/recover, repaired with its commands while PostgreSQL keeps a ledger.
+//! The scenarios reinstall nodes and Kubernetes itself, so they run only on the lab, one at a time.
 
 mod backups;
 mod claims;

@@ -58,7 +58,7 @@ fn reinstalled_node_brings_its_only_replica_back() {
         says(&cluster, "status", "no in-sync replica is reachable");
         cluster.fault("boot", "n3").unwrap();
         healthy(&cluster);
-        runbook(&cluster, "A node was reinstalled or rolled back", 0);
+        runbook(&cluster, "Start the node with its pool", 0);
     });
 }
 
@@ -82,10 +82,8 @@ fn renamed_node_takes_its_pool_along() {
         reboot("n3");
         approve_replacement(&cluster, "renamed");
         says(&cluster, "status", "holdfast adopt");
-        assert!(
-            runbook(&cluster, "A node was renamed, or its disk was moved", 0).contains("renamed")
-        );
-        assert!(runbook(&cluster, "Kubernetes was rebuilt", 0).contains("replace"));
+        assert!(runbook(&cluster, "Let the new node take over", 0).contains("renamed"));
+        assert!(runbook(&cluster, "2. Recreate the claims", 0).contains("replace"));
     });
     // The registry still has the old name, with a number that the cluster has removed.
     reboot("renamed");

@@ -6,7 +6,6 @@ use kubernetes::fixture::{Namespace, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
 
-const SECTION: &str = "Most nodes are gone permanently";
 const NAME: &str = "holdfast-e2e-quorum";
 const CLASS: &str = "
 apiVersion: storage.k8s.io/v1
@@ -29,15 +28,15 @@ fn database_moves_to_the_only_survivor() {
     let gone = ["n2", "n3"].map(str::to_owned);
     on_all(&cluster, "crash", &gone);
     says(&cluster, "status", "holdfast cluster recover");
-    runbook(&cluster, SECTION, 0);
+    runbook(&cluster, "1. Recover the cluster from the survivors", 0);
     ledger.after(now(), TIMEOUT).unwrap();
-    runbook(&cluster, SECTION, 1);
+    runbook(&cluster, "2. Replace the absent nodes", 0);
 
     // One node is admitted before it returns, and the other while it waits.
     says(&cluster, "node admit n2", "n2 admitted");
     on_all(&cluster, "boot", &gone);
     says(&cluster, "status", "holdfast node admit n3");
-    runbook(&cluster, "A removed node comes back", 0);
+    runbook(&cluster, "Admit a removed node that comes back", 0);
     says(&cluster, "status", "3 of 3 nodes up");
     for node in &gone {
         says(&cluster, "orphan list", &format!(" {node} "));

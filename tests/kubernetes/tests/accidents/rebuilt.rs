@@ -31,7 +31,7 @@ fn wait_for_snapshot(cluster: &Fixture) {
 fn recover(cluster: &Fixture) {
     says(cluster, "status", "holdfast cluster recover");
     says(cluster, "cluster recover --dry-run", "Absent nodes:  none");
-    runbook(cluster, "All Raft logs are gone or were rolled back", 0);
+    runbook(cluster, "Rebuild the metadata", 0);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn same_stateful_set_starts_on_its_encrypted_data() {
     says(&cluster, "status", "holdfast adopt --apply");
     says(&cluster, &format!("why {NAME}/data-pg-0"), "holdfast adopt --apply");
     namespace.apply(&class).unwrap();
-    let adopted = runbook(&cluster, "Kubernetes was rebuilt", 0);
+    let adopted = runbook(&cluster, "2. Recreate the claims", 0);
     assert!(adopted.contains(&format!("Secret {NAME}/volume-key does not exist")));
     says(&cluster, "adopt --apply", "nothing to adopt");
 
@@ -109,7 +109,7 @@ fn volumes_return_after_a_blank_node_has_formed_another_cluster() {
 
     on_all(&cluster, "boot", &nodes[..2]);
     says(&cluster, "why node/n1", "RegistryMismatch");
-    runbook(&cluster, "Kubernetes was rebuilt", 1);
+    runbook(&cluster, "If the nodes report RegistryMismatch", 0);
     recover(&cluster);
     says(&cluster, "node replace-disk n3 --yes && echo replaced", "replaced\n");
     says(&cluster, "status", "healthy: 3 of 3 nodes up, 1 volume");

@@ -1,4 +1,4 @@
-//! `holdfast bench --classes`, as docs/compare-classes.md describes it.
+//! `holdfast bench --classes`, as docs/tasks/switch/compare-classes.md describes it.
 
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{TIMEOUT, poll};

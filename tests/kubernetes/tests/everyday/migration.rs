@@ -1,4 +1,4 @@
-//! What docs/from-portworx.md says about Portworx's manifests.
+//! What docs/tasks/switch/from-portworx.md says about Portworx's manifests.
 
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{KUBECTL_TIMEOUT, TIMEOUT, poll};

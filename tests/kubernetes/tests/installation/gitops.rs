@@ -1,5 +1,5 @@
-//! The mistakes that a commit can make, and the routes by which Holdfast can be removed (docs/gitops.md).
-//! The steps share one cluster.
+//! The mistakes that a commit can make, and the routes by which Holdfast can be removed
+//! (docs/tasks/install/git-changes.md). The steps share one cluster.
 
 use super::reconciler::{APPLY, Commit, Witness, install};
 use super::support::Lab;
@@ -7,7 +7,7 @@ use kubernetes::drain::wait_for_guards;
 use kubernetes::fixture::{Namespace, SYSTEM};
 use kubernetes::postgres::Postgres;
 
-const GUIDE: &str = include_str!("../../../../docs/gitops.md");
+const GUIDE: &str = include_str!("../../../../docs/tasks/operate/switch-off.md");
 const MIRROR: &str = "mirror.example/holdfast";
 const TARGET: &str = "{apiVersion: holdfast.dev/v1alpha1, kind: BackupTarget, metadata: {name: offsite}, \
                       spec: {secretName: offsite, url: 's3:http://127.0.0.1:1/bucket'}}";
@@ -122,8 +122,7 @@ fn prune_all() -> String {
 
 /// Runs the commands of the guide.
 fn whole_lab_is_switched_off_and_on(lab: &Lab, postgres: &Postgres) {
-    let (_, section) = GUIDE.split_once("## Switching the whole lab off and on").unwrap();
-    let mut blocks = section.split("```sh").skip(1).map(|rest| rest.split("```").next().unwrap());
+    let mut blocks = GUIDE.split("```sh").skip(1).map(|rest| rest.split("```").next().unwrap());
     postgres.sql(0, "create table kept as select generate_series(1, 1000)").unwrap();
     lab.run(blocks.next().unwrap());
     for fault in ["shutdown", "boot"] {

@@ -1,5 +1,5 @@
-//! Installs Holdfast with Helm, as docs/install.md describes. Each scenario needs a bare lab cluster
-//! of its own shape, which `scripts/kubernetes-installation` creates.
+//! Installs Holdfast with Helm, as docs/tasks/install/helm.md describes. Each scenario needs a
+//! bare lab cluster of its own shape, which `scripts/kubernetes-installation` creates.
 
 mod flux;
 mod gitops;

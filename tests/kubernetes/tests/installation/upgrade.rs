@@ -1,4 +1,5 @@
-//! Installs from the files of a release as the README says, and upgrades as docs/upgrade.md says.
+//! Installs from the files of a release as the README says, and upgrades as
+//! docs/tasks/install/upgrade.md says.
 
 use super::support::{Lab, POOL};
 use kubernetes::TIMEOUT;

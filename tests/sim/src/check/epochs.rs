@@ -1,4 +1,5 @@
-//! Checks that two epochs never serve I/O at the same time (guarantee 3 of docs/rules.md).
+//! Checks that two epochs never serve I/O at the same time (guarantee 3 of
+//! docs/internals/rules.md).
 //!
 //! Checked: no read is answered in an epoch once a later one is active, and no write or flush is
 //! acknowledged that was submitted after a later epoch became active. No replica admits an engine once

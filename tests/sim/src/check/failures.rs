@@ -93,7 +93,7 @@ impl World {
         reason: &str,
     ) {
         // Removing a device flushes it, which would hang until the I/O timeout. So a detach ends a
-        // paused engine (docs/limits.md). It excuses no other failure.
+        // paused engine (docs/reference/limits-faults.md). It excuses no other failure.
         let phase = self.client_at(n, volume).map(|client| self.clients[client].phase);
         let is_detached = matches!(phase, Some(Phase::Detaching | Phase::Unstaging))
             && reason.contains("force-detached");

@@ -75,7 +75,7 @@ impl World {
         let Some(Some(place)) = store.locate(replica, snapshot, u64::from(block) * BLOCK) else {
             return false;
         };
-        // Without a checksum, bit rot cannot be detected (docs/reliability.md).
+        // Without a checksum, bit rot cannot be detected (docs/internals/tests/damage.md).
         let is_detectable = place.trusted && self.drive(at).disk.is_verified(store, place.offset);
         let good = self.drive(at).disk.block(place.offset).cloned();
         if damage == Damage::Rot
@@ -132,7 +132,7 @@ impl World {
     }
 
     /// Undoes bit rot in blocks whose checksum is unknown after a restart, because the store cannot
-    /// detect it (docs/reliability.md).
+    /// detect it (docs/internals/tests/damage.md).
     pub(crate) fn repair_unverified(&mut self, at: DiskId) {
         let Node { process: Some(process), drives, .. } = &mut self.nodes[at.node] else { return };
         let Some(store) = process.threads.store(at.number) else { return };

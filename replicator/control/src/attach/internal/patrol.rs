@@ -1,7 +1,8 @@
-//! Starts the checks that no engine starts by itself (docs/decisions/0091-checks-and-lost-blocks.md). It
+//! Starts the checks that no engine starts by itself (docs/internals/decisions/repair.md). It
 //! scrubs detached volumes, has their unverified or damaged blocks checked, and has recorded losses checked
 //! again, because the blocks may have been overwritten, or another replica may have returned. It also has the
-//! bytes checked in which losses are suspected or unlisted (docs/decisions/0123-reports-of-lost-blocks.md).
+//! bytes checked in which losses are suspected or unlisted
+//! (docs/internals/decisions/lost-blocks.md).
 //!
 //! None of its state is stored. A scrub that is due when the daemon restarts waits for its next turn.
 

@@ -1,4 +1,4 @@
-//! This node's disks, and which pool is on which (docs/decisions/0075-several-pools.md).
+//! This node's disks, and which pool is on which (docs/internals/decisions/data-path.md).
 //!
 //! A disk is a path, from the configuration or from the node's record. A pool is known by the id in
 //! its superblock, and may appear at any of those paths. The daemon keeps running and voting while

@@ -1,5 +1,6 @@
 //! The leader call that puts a volume back to one of its snapshots
-//! (docs/decisions/0080-revert-in-place.md). It records the intent; the leader's loop has it carried out.
+//! (docs/internals/decisions/snapshots.md). It records the intent; the leader's loop has it carried
+//! out.
 
 use super::volumes::COMMAND_TIMEOUT;
 use super::{ControlService, validate};

@@ -1,5 +1,5 @@
 //! Checks the in-sync replicas against their checksums and against each other, one region at a time, and
-//! repairs what another replica still has (docs/decisions/0091-checks-and-lost-blocks.md).
+//! repairs what another replica still has (docs/internals/decisions/repair.md).
 //!
 //! The same [check of a region](region) serves the scrub, a comparison on demand, a read that has met a bad
 //! block, and the blocks that a crash has left without a trusted checksum. It covers the snapshots too.

@@ -1,5 +1,5 @@
 //! Finds the regions in which an in-sync member has unverified blocks, so that they are checked without
-//! waiting for the scrub (docs/decisions/0092-unverified-blocks.md).
+//! waiting for the scrub (docs/internals/decisions/repair.md).
 
 use crate::core::{Answer, Core, Mask, Outcome, Purpose, Unverified};
 use std::collections::{BTreeMap, BTreeSet};

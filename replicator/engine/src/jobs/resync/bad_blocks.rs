@@ -1,5 +1,5 @@
 //! Plans the copy of a range with bad blocks, block by block, so that a lost block costs only that block
-//! (docs/decisions/0091-checks-and-lost-blocks.md). This module sends no requests.
+//! (docs/internals/decisions/lost-blocks.md). This module sends no requests.
 //!
 //! If no source can read a block, the target may have its last intact copy, or an older version. The copy is
 //! used if it is known to be current, and overwritten if it is known not to be. Otherwise it is left as it is,

@@ -1,4 +1,4 @@
-//! What the extent maps say about a resync's regions (R19, docs/decisions/0099-resync-by-differences.md).
+//! What the extent maps say about a resync's regions (R19, docs/internals/decisions/resync.md).
 //!
 //! Both sides list the chunks in which they differ from the same *base*: a snapshot that both have, or
 //! else an empty volume. A chunk that neither lists is identical. Where the target lists none, those of

@@ -1,5 +1,5 @@
 //! Combines the dirty bitmaps of the source and the target, which list the chunks changed since a
-//! sync point, into the steps of a resync (R19, `docs/decisions/tuning.md`).
+//! sync point, into the steps of a resync (R19, `docs/internals/decisions/resync.md`).
 
 use super::what_to_copy::{self, CopyStep, Span};
 use core::ops::Range;

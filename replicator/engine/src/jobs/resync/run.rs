@@ -288,7 +288,7 @@ impl Run {
         let may_begin = u64::from(*active) < window.steps() && *marking <= MAX_MARKING;
         // Regions that turn out to be equal need a write-intent record too. The source has written
         // them since some third replica left, and the target may later be that replica's source
-        // (docs/decisions/0007-resync-by-write-intent.md).
+        // (docs/internals/decisions/resync.md).
         for bytes in &queue.mark_ahead() {
             mark_intent(core, target, bytes, marking);
         }

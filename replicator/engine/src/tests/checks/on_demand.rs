@@ -1,4 +1,5 @@
-//! Comparisons, rechecks and marks of lost blocks that the caller requests (decision 91).
+//! Comparisons, rechecks and marks of lost blocks that the caller requests
+//! (docs/internals/decisions/repair.md).
 
 use super::*;
 

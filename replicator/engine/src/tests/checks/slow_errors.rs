@@ -1,4 +1,4 @@
-//! Bad sectors that a disk reports late (decision 122).
+//! Bad sectors that a disk reports late (docs/internals/decisions/repair.md).
 
 use super::*;
 use core::time::Duration;

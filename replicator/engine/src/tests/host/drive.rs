@@ -41,7 +41,7 @@ pub(in crate::tests) struct Drive {
     pub stuck_until: Instant,
     /// If non-zero, the disk serves operations one at a time, taking this long for each.
     pub service: Duration,
-    /// How long the read of a bad sector takes to fail (decision 122).
+    /// How long the read of a bad sector takes to fail (docs/internals/decisions/repair.md).
     pub error_delay: Duration,
     /// Whether the disk begins nothing else while it retries a bad sector.
     pub stalls_on_errors: bool,

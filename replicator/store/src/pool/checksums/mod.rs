@@ -1,5 +1,5 @@
 //! The checksum table: the CRC32C of every allocated block, stored separately from the data and
-//! cached in a fixed amount of memory (docs/decisions/0073-bounded-memory.md).
+//! cached in a fixed amount of memory (docs/internals/decisions/pool-format.md).
 //!
 //! A read of data fetches a missing page at the same time. A write needs no page: its checksums
 //! are kept as *changes* until a write-out, so that an overwrite costs a single disk write.
@@ -12,8 +12,8 @@
 //! A clean shutdown writes all pages, and nothing is distrusted after it.
 //!
 //! An unknown checksum is learned only when the block is written, or when an engine compares it with the
-//! other replicas (docs/decisions/0092-unverified-blocks.md). A block that was found damaged before the
-//! crash keeps its checksum (docs/decisions/0094-damage-and-crashes.md).
+//! other replicas (docs/internals/decisions/repair.md). A block that was found damaged before the
+//! crash keeps its checksum (docs/internals/decisions/repair.md).
 
 mod page;
 

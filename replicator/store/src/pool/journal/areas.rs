@@ -1,4 +1,4 @@
-//! Brings the checkpoint of a metadata area up to date (docs/decisions/0073-bounded-memory.md).
+//! Brings the checkpoint of a metadata area up to date (docs/internals/decisions/pool-format.md).
 //!
 //! Usually that appends the records which the checkpoint lacks. They take far less space there than
 //! in the log, whose blocks are mostly padding. A new image is written only when the records have

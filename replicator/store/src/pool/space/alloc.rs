@@ -19,12 +19,13 @@
 //! bad only if it keeps failing while others succeed.
 //!
 //! A redirect extent is never read where it has not been written, so it can use an unzeroed extent
-//! (docs/decisions/tuning.md). That extent must be *backed*, meaning that its space in the
-//! underlying file is known to be allocated. Otherwise a full filesystem would stall a data write,
-//! which can no longer be refused by then.
+//! (docs/internals/decisions/redirect-on-write.md). That extent must be *backed*, meaning that its
+//! space in the underlying file is known to be allocated. Otherwise a full filesystem would stall a
+//! data write, which can no longer be refused by then.
 //!
 //! Zeros are never written ahead. If the disk cannot zero a range by itself, all free extents count
-//! as backed, and first writes use them as sparse extents (docs/decisions/0070-sparse-extents.md).
+//! as backed, and first writes use them as sparse extents
+//! (docs/internals/decisions/redirect-on-write.md).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;

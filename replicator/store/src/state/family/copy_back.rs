@@ -1,5 +1,5 @@
 //! Replaces a redirect extent with its base, once its blocks have been copied there
-//! (docs/decisions/0102-thin-extents-are-copied-back.md).
+//! (docs/internals/decisions/redirect-on-write.md).
 
 use super::{Family, RedirectExtent, Released};
 use crate::format::layout::{LogicalExtent, PhysicalExtent};

@@ -1,5 +1,5 @@
 //! Removes versions at once, and frees their extents a few at a time
-//! (docs/decisions/0100-bounded-steps.md).
+//! (docs/internals/decisions/extent-maps.md).
 //!
 //! A removed version stays in the runs until a *sweep* has visited every logical extent. The log has only
 //! the record of the removal, and recovery sweeps right after it. Two rules keep both states equivalent:

@@ -1,4 +1,5 @@
-//! Zeroes blocks of a shared extent in one head, without a new extent (docs/decisions/0134-zero-marks.md).
+//! Zeroes blocks of a shared extent in one head, without a new extent
+//! (docs/internals/decisions/extent-maps.md).
 //!
 //! A mark lies above the head's extent and all its bases, so merges and copy-backs ignore it. It changes
 //! neither who maps an extent nor any count of extents.

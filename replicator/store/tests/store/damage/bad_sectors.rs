@@ -1,4 +1,4 @@
-//! Read errors that come late, and fail whole merged requests (decision 122).
+//! Read errors that come late, and fail whole merged requests (docs/internals/decisions/repair.md).
 
 use kit::read_errors::DELAYS;
 

@@ -1,4 +1,5 @@
-//! The limits of check and repair requests, and what a check reports (decision 91).
+//! The limits of check and repair requests, and what a check reports
+//! (docs/internals/decisions/repair.md).
 
 use store::Event;
 

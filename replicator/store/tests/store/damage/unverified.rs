@@ -1,4 +1,5 @@
-//! Which regions are listed as unverified after a crash, and what removes them (decision 92).
+//! Which regions are listed as unverified after a crash, and what removes them
+//! (docs/internals/decisions/repair.md).
 
 use super::*;
 

@@ -1,5 +1,5 @@
-//! Plays each actor against the table "What each actor can do" of docs/security.md. Every row must be
-//! played, and every refusal must be for the expected reason.
+//! Plays each actor against the table "What each actor can do" of docs/reference/permissions.md.
+//! Every row must be played, and every refusal must be for the expected reason.
 
 mod certificates;
 mod pods;

@@ -1,10 +1,11 @@
-//! Collects the actors' attempts, and compares them with the table in docs/security.md.
+//! Collects the actors' attempts, and compares them with the table in
+//! docs/reference/permissions.md.
 
 use anyhow::Result;
 use kubernetes::fixture::{Fixture, Namespace};
 use std::collections::BTreeSet;
 
-const GUIDE: &str = include_str!("../../../../../docs/security.md");
+const GUIDE: &str = include_str!("../../../../../docs/reference/permissions.md");
 const HEADING: &str = "## What each actor can do";
 
 /// The outcome of an attempt. The last field is a part of the refusal's message.

@@ -1,4 +1,4 @@
-//! Users of the command line, with the bindings that docs/operating.md gives them.
+//! Users of the command line, with the bindings that docs/tasks/operate/connect.md gives them.
 
 use super::stage::{Expected, Stage};
 use anyhow::{Context as _, Result};

@@ -60,7 +60,7 @@ pub fn answer(request: &Request, advice: &Advice) -> Reply {
     let Some(pod) = request.object.decode::<Pod>() else { return request.allow(None) };
     let mut placed = pod.clone();
     place(&mut placed, advice);
-    request.allow_changed(&pod, &placed)
+    request.allow_changed(&pod, &placed).unwrap_or_else(|| request.allow(None))
 }
 
 /// Adds `advice` to the pod's own node affinity, which still applies.

@@ -8,6 +8,7 @@ use axum::Json;
 use axum::extract::Path;
 use k8s_openapi::api::core::v1::{Pod, PodSchedulingGate};
 use kube::core::Status;
+use serde::Serialize;
 
 /// Adds the scheduling gate `holdfast.dev/NAME` to a new pod.
 pub async fn gate_pod(Path(name): Path<String>, Json(Review { request }): Json<Review>) -> Reply {
@@ -18,7 +19,11 @@ pub async fn gate_pod(Path(name): Path<String>, Json(Review { request }): Json<R
     if !gates.contains(&gate) {
         gates.push(gate);
     }
-    request.allow_changed(&pod, &gated)
+    change_or_refuse(&request, &pod, &gated)
+}
+
+fn change_or_refuse<K: Serialize>(request: &Request, read: &K, changed: &K) -> Reply {
+    request.allow_changed(read, changed).unwrap_or_else(|| refuse(request))
 }
 
 /// Refuses a new claim. A StatefulSet or a reconciler would otherwise create an empty one under the name.
@@ -38,6 +43,7 @@ mod tests {
     use super::*;
     use kube::core::admission::AdmissionResponse;
     use serde_json::{Value, json};
+    use std::collections::BTreeMap;
 
     async fn answer(pod: &Value) -> AdmissionResponse {
         let review = json!({"request": {"uid": "u", "object": pod}}).to_string();
@@ -54,6 +60,15 @@ mod tests {
         json_patch::patch(&mut pod, &patch).unwrap();
         let expected = json!([{"name": "own"}, {"name": "holdfast.dev/move-1"}]);
         assert_eq!(pod["spec"]["schedulingGates"], expected);
+    }
+
+    #[test]
+    fn object_whose_patch_cannot_be_encoded_is_refused() {
+        let request = serde_json::from_str(r#"{"uid": "u"}"#).unwrap();
+        // A key in JSON cannot be a list.
+        let changed = BTreeMap::from([([1], 1)]);
+        let reply = change_or_refuse(&request, &BTreeMap::new(), &changed);
+        assert!(!reply.0.response.unwrap().allowed);
     }
 
     #[tokio::test]

@@ -5,10 +5,9 @@
 
 use crate::bounded::BoundedObject;
 use axum::Json;
-use k8s_openapi::api::core::v1::Pod;
 use kube::core::admission::{AdmissionResponse, AdmissionReview};
 use kube::core::{DynamicObject, Status};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 /// The body of a webhook's response.
 pub type Reply = Json<AdmissionReview<DynamicObject>>;
@@ -53,22 +52,19 @@ impl Request {
         Json(response.into_review())
     }
 
-    /// Allows the pod, with a JSON Patch (RFC 6902) of the difference between `read` and `changed`. The
-    /// pod therefore keeps the fields that were not decoded.
-    pub fn allow_changed(&self, read: &Pod, changed: &Pod) -> Reply {
-        match self.patching_response(read, changed) {
-            Ok(response) => Json(response.into_review()),
-            Err(error) => {
-                tracing::warn!(%error, "cannot encode a patch; the pod is not changed");
-                self.allow(None)
-            }
-        }
+    /// Allows the object, with a JSON Patch (RFC 6902) of the difference between `read` and `changed`. It
+    /// therefore keeps the fields that were not decoded. Returns `None` if the patch cannot be encoded.
+    pub fn allow_changed<K: Serialize>(&self, read: &K, changed: &K) -> Option<Reply> {
+        let response = self.patching_response(read, changed);
+        let response =
+            response.inspect_err(|error| tracing::warn!(%error, "cannot encode a patch"));
+        Some(Json(response.ok()?.into_review()))
     }
 
-    fn patching_response(
+    fn patching_response<K: Serialize>(
         &self,
-        read: &Pod,
-        changed: &Pod,
+        read: &K,
+        changed: &K,
     ) -> Result<AdmissionResponse, axum::BoxError> {
         let patch = json_patch::diff(&serde_json::to_value(read)?, &serde_json::to_value(changed)?);
         Ok(self.allowing_response().with_patch(patch)?)

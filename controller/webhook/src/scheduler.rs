@@ -11,5 +11,5 @@ pub async fn use_default(Json(Review { request }): Json<Review>) -> Reply {
     let blank = Pod { spec: Some(PodSpec::default()), ..Pod::default() };
     let mut changed = blank.clone();
     changed.spec.get_or_insert_default().scheduler_name = Some("default-scheduler".into());
-    request.allow_changed(&blank, &changed)
+    request.allow_changed(&blank, &changed).unwrap_or_else(|| request.allow(None))
 }

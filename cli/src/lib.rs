@@ -22,6 +22,7 @@ pub mod connection;
 mod diagnosis;
 mod gather;
 mod installation;
+mod provisioning;
 pub mod terminal;
 #[cfg(test)]
 mod testing;

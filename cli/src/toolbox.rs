@@ -1,9 +1,12 @@
-//! Chooses the image with PostgreSQL, fio and rsync, which `deploy/images/toolbox` builds.
+//! Chooses the image with PostgreSQL, fio and rsync, which `deploy/images/toolbox` builds, and places its pods.
 
 use crate::connection::kubectl::Kubectl;
 use crate::connection::own_pods;
 use anyhow::Result;
-use k8s_openapi::api::core::v1::LocalObjectReference;
+use k8s_openapi::api::core::v1::{
+    Affinity, LocalObjectReference, NodeAffinity, NodeSelector, NodeSelectorRequirement,
+    NodeSelectorTerm,
+};
 use serde::{Deserialize, Serialize};
 
 /// The repository of Holdfast's releases.
@@ -60,6 +63,22 @@ fn toolbox_of(image: &str) -> String {
         _ => (name, env!("CARGO_PKG_VERSION")),
     };
     format!("{repository}-toolbox:{tag}")
+}
+
+/// Keeps a pod on `node`. With `nodeName`, a class that waits for the first consumer would never provision.
+pub fn on_node(node: &str) -> Affinity {
+    let named = NodeSelectorRequirement {
+        key: "metadata.name".into(),
+        operator: "In".into(),
+        values: Some(vec![node.to_owned()]),
+    };
+    let term = NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None };
+    let selector = NodeSelector { node_selector_terms: vec![term] };
+    let node_affinity = NodeAffinity {
+        required_during_scheduling_ignored_during_execution: Some(selector),
+        ..Default::default()
+    };
+    Affinity { node_affinity: Some(node_affinity), ..Default::default() }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Turns the measured rounds into a table, JSON and a summary in prose.
 
 use crate::load::WORKLOADS;
+use cli::bench::spread::Spread;
 use cli::terminal::output::Table;
 use serde_json::{Value, json};
 
@@ -24,15 +25,13 @@ impl Row {
 }
 
 fn median(rounds: &[f64]) -> Option<f64> {
-    let mut sorted = rounds.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    Some(sorted.get(sorted.len() / 2)?.midpoint(sorted[(sorted.len() - 1) / 2]))
+    Some(Spread::of(rounds.iter().copied())?.median)
 }
 
 /// Half the range, as a fraction of the median.
 fn spread(rounds: &[f64]) -> Option<f64> {
-    let all = || rounds.iter().copied();
-    Some((all().reduce(f64::max)? - all().reduce(f64::min)?) / 2.0 / median(rounds)?)
+    let Spread { median, min, max, .. } = Spread::of(rounds.iter().copied())?;
+    Some((max - min) / 2.0 / median)
 }
 
 pub fn table(rows: &[Row]) -> Table {

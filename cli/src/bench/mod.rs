@@ -3,10 +3,11 @@
 //! That program is separate because it needs io_uring and a node's block devices. It needs only the
 //! node's own permissions, so the user's key stays in this process.
 //!
-//! `holdfast bench --classes` shares only the command's name and `--rounds`, and is in `classes`.
+//! `holdfast bench --classes` shares only the command's name, `--rounds` and `spread`, and is in `classes`.
 
 mod classes;
 pub mod scratch;
+pub mod spread;
 
 use crate::connection::hedge::EXEC_TIMEOUT;
 use crate::connection::own_pods;

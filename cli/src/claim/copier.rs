@@ -3,12 +3,11 @@
 use super::record::Record;
 use crate::connection::kubectl::Kubectl;
 use crate::installation::node_job::mount;
-use crate::toolbox::Toolbox;
+use crate::toolbox::{Toolbox, on_node};
 use anyhow::Result;
 use health::kubernetes::{container_statuses, has_terminated};
 use k8s_openapi::api::core::v1::{
-    Affinity, Container, EmptyDirVolumeSource, NodeAffinity, NodeSelector, NodeSelectorRequirement,
-    NodeSelectorTerm, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod,
+    Container, EmptyDirVolumeSource, PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod,
     PodSecurityContext, PodSpec, ResourceRequirements, SELinuxOptions, SecurityContext, Toleration,
     Volume, VolumeDevice, VolumeMount,
 };
@@ -90,7 +89,6 @@ pub fn pod(record: &Record, claim: &PersistentVolumeClaim, task: Task, node: Opt
             restart_policy: Some("Never".into()),
             termination_grace_period_seconds: Some(1),
             automount_service_account_token: Some(false),
-            // With `nodeName`, a class that waits for the first consumer would never provision.
             affinity: node.map(on_node),
             tolerations: settings.tolerations,
             image_pull_secrets: settings.toolbox.pull_secrets,
@@ -148,21 +146,6 @@ fn container(toolbox: &Toolbox, task: &str, claims: &[Volume], is_block: bool) -
 
 fn cpu_and_memory(cpu: &str, memory: &str) -> BTreeMap<String, Quantity> {
     [("cpu".into(), Quantity(cpu.into())), ("memory".into(), Quantity(memory.into()))].into()
-}
-
-fn on_node(node: &str) -> Affinity {
-    let named = NodeSelectorRequirement {
-        key: "metadata.name".into(),
-        operator: "In".into(),
-        values: Some(vec![node.to_owned()]),
-    };
-    let term = NodeSelectorTerm { match_fields: Some(vec![named]), match_expressions: None };
-    let selector = NodeSelector { node_selector_terms: vec![term] };
-    let node_affinity = NodeAffinity {
-        required_during_scheduling_ignored_during_execution: Some(selector),
-        ..Default::default()
-    };
-    Affinity { node_affinity: Some(node_affinity), ..Default::default() }
 }
 
 /// How far a pod is.

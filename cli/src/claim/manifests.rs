@@ -15,7 +15,8 @@ pub fn advice(record: &Record, sets: &[StatefulSet]) -> String {
     {
         fields += &format!(" and storage: {}", record.details.size);
     }
-    let found = sets.iter().find_map(|set| Some((meta::name(set), template_of(set, claim)?)));
+    let mut sets = sets.iter().filter(|set| meta::namespace(*set) == namespace);
+    let found = sets.find_map(|set| Some((meta::name(set), template_of(set, claim)?)));
     match found {
         Some((set, template)) => format!(
             "StatefulSet {namespace}/{set}: set {fields} in the claim template {template}. A template \

@@ -27,7 +27,7 @@ use crate::connection::kubectl::Kubectl;
 use crate::connection::target::TargetOptions;
 use crate::terminal::confirm::Confirmation;
 use crate::terminal::output::{Output, Table, parse_nonzero_size};
-use crate::terminal::progress::INTERRUPTED;
+use crate::terminal::progress::{INTERRUPTED, print_line};
 use crate::toolbox::ToolboxOptions;
 use anyhow::{Context as _, Result, bail, ensure};
 use ending::Ending;
@@ -42,6 +42,7 @@ use selection::Selection;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::time::Duration;
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// An API server that hangs must not keep a step from being repeated.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,11 +85,14 @@ pub async fn claim(options: &TargetOptions, command: ClaimCommand, output: Outpu
     options.reject_endpoints("claim")?;
     let kubectl = options.kubernetes()?.context("`holdfast claim` needs a kubeconfig")?;
     let kubectl = kubectl.with_request_timeout(REQUEST_TIMEOUT);
-    let moves = Record::all(&kubectl).await?;
+    let volumes = kubectl.all::<PersistentVolume>().query_list().await?;
+    let moves = Record::all(&volumes)?;
     let ClaimCommand::Move(mut arguments) = command else { return status(&moves, output) };
+    // Tokio never removes its handler, so this task must last as long as the command.
+    tokio::spawn(explain_interrupt(signal(SignalKind::interrupt())?));
     arguments.selection = arguments.selection.qualified(&kubectl)?;
     if !arguments.undo && !arguments.finish {
-        return move_claims(&kubectl, &arguments, &moves, output).await;
+        return move_claims(&kubectl, &arguments, &moves, volumes, output).await;
     }
     let ending = if arguments.undo { Ending::Undo } else { Ending::Finish };
     ending.apply(&kubectl, arguments.selection.moves(&moves), arguments.confirmation, output).await
@@ -115,6 +119,7 @@ async fn move_claims(
     kubectl: &Kubectl,
     arguments: &MoveArguments,
     moves: &[Record],
+    mut volumes: Vec<PersistentVolume>,
     output: Output,
 ) -> Result<()> {
     let begun = arguments.selection.moves(moves);
@@ -128,19 +133,17 @@ async fn move_claims(
         eprintln!("The move of claim {claim} continues at the step {:?}.", record.status.phase);
     }
     let mut moved = Vec::new();
-    if !arguments.confirmation.dry_run {
+    if !arguments.confirmation.dry_run && !begun.is_empty() {
         // Their pods may be stopped, so they do not wait for the plans of the others.
         for record in &begun {
-            if record.status.phase == Phase::Moved {
-                // A slower command may have imposed it again.
-                hold::lift(kubectl, record).await?;
-            }
             moved.extend(carry_out(kubectl, record.clone(), output).await?);
         }
+        // They may have taken free volumes.
+        volumes = kubectl.all().query_list().await?;
     }
 
     let plans = match &arguments.to {
-        Some(class) => make_plans(kubectl, arguments, class, moves).await?,
+        Some(class) => make_plans(kubectl, arguments, class, moves, volumes).await?,
         None if begun.is_empty() => {
             bail!("no selected claim is being moved; pass --to CLASS to begin")
         }
@@ -168,6 +171,7 @@ async fn make_plans(
     arguments: &MoveArguments,
     class: &str,
     moves: &[Record],
+    volumes: Vec<PersistentVolume>,
 ) -> Result<Vec<Plan>> {
     let selection = &arguments.selection;
     ensure!(
@@ -185,7 +189,7 @@ async fn make_plans(
         class_name(claim) != class && !begun.contains(&resources::meta::full_name(claim))
     });
     let toolbox = arguments.toolbox.resolve(kubectl).await;
-    let mut planner = Planner::new(kubectl, class, arguments.size, toolbox, moves).await?;
+    let mut planner = Planner::new(kubectl, class, arguments.size, toolbox, moves, volumes).await?;
     let mut plans = Vec::new();
     for claim in claims {
         plans.push(planner.plan(claim).await?);
@@ -214,7 +218,7 @@ async fn begin(kubectl: &Kubectl, plan: &Plan) -> Result<Option<Record>> {
     admitted.with_context(|| format!("claim {claim} cannot be moved, and is unchanged"))?;
     record.volume = kubectl.all::<PersistentVolume>().query(record.old_volume()).await?;
     ensure!(
-        Record::of(record.volume.clone())?.is_none(),
+        Record::of(&record.volume)?.is_none(),
         "another command has begun to move claim {claim}; see `holdfast claim status`"
     );
     record.save(kubectl, Phase::Copying)?;
@@ -224,11 +228,9 @@ async fn begin(kubectl: &Kubectl, plan: &Plan) -> Result<Option<Record>> {
 /// Runs a move until the application is ready again. Returns its record if the claim is now on the new volume.
 async fn carry_out(kubectl: &Kubectl, record: Record, output: Output) -> Result<Option<Record>> {
     let claim = record.status.full_name();
-    let interrupt = tokio::spawn(explain_interrupt(claim.clone()));
     let mut run = Run::new(kubectl, record);
     run.complete().await?;
     let pause = run.await_pods().await?;
-    interrupt.abort();
 
     let record = run.record;
     match (record.status.phase, &record.details.failure) {
@@ -259,25 +261,21 @@ async fn carry_out(kubectl: &Kubectl, record: Record, output: Output) -> Result<
     Ok(Some(record))
 }
 
-async fn explain_interrupt(claim: String) {
-    if tokio::signal::ctrl_c().await.is_ok() {
-        eprintln!(
-            "holdfast: interrupted; the pods of the claim may be held. Continue with `holdfast claim \
-             move {claim}`, or add --undo."
-        );
-        std::process::exit(INTERRUPTED);
-    }
+async fn explain_interrupt(mut interrupt: Signal) {
+    interrupt.recv().await;
+    print_line(
+        "holdfast: interrupted. If a move has begun, its pods may be held; run the command again, or \
+         see `holdfast claim status`.",
+    );
+    std::process::exit(INTERRUPTED);
 }
 
 async fn print_next_steps(kubectl: &Kubectl, moved: &[Record], output: Output) -> Result<()> {
     if moved.is_empty() {
         return Ok(());
     }
-    let mut changes = BTreeSet::new();
-    for record in moved {
-        let sets = kubectl.namespaced::<StatefulSet>(&record.status.namespace).query_list().await?;
-        changes.insert(manifests::advice(record, &sets));
-    }
+    let sets = kubectl.all::<StatefulSet>().query_list().await?;
+    let changes = BTreeSet::from_iter(moved.iter().map(|record| manifests::advice(record, &sets)));
     if output.json {
         return output.line(&json!({"manifest_changes": changes}).to_string());
     }

@@ -9,7 +9,7 @@ use crate::connection::kubectl::Kubectl;
 use crate::terminal::output::Table;
 use crate::toolbox::Toolbox;
 use anyhow::{Context as _, Result, bail, ensure};
-use health::kubernetes::{claim_ref, class_name, has_terminated, requested_size, volume_name};
+use health::kubernetes::{class_name, has_terminated, requested_size, volume_name};
 use health::moves::{MoveStatus, Phase};
 use health::{abridged, size};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim as Claim, Pod};
@@ -51,7 +51,6 @@ pub struct Planner<'a> {
     /// The value of `--size`, in bytes.
     size: Option<u64>,
     moves: &'a [Record],
-    volumes: Vec<PersistentVolume>,
     /// The namespace of `holdfast-web`.
     own_namespace: String,
 }
@@ -65,25 +64,22 @@ impl<'a> Planner<'a> {
         size: Option<u64>,
         toolbox: Toolbox,
         moves: &'a [Record],
+        volumes: Vec<PersistentVolume>,
     ) -> Result<Self> {
         let may_hold = kubectl.run(&["auth", "can-i", "create", "mutatingwebhookconfigurations"]);
         ensure!(may_hold.is_ok(), "a move needs a cluster administrator, who may create webhooks");
-        let (server, classes, volumes, mut capacities) = tokio::try_join!(
+        let (server, classes, capacities) = tokio::try_join!(
             hold::server(kubectl),
             kubectl.all::<StorageClass>().query_list(),
-            kubectl.all::<PersistentVolume>().query_list(),
             kubectl.all::<CSIStorageCapacity>().query_list()
         )?;
         let Some(found) = classes.iter().find(|found| meta::name(*found) == class) else {
             let names = Vec::from_iter(classes.iter().map(meta::name));
             bail!("--to {class}: no such StorageClass; accepted: {}", names.join(", "));
         };
-        capacities.retain(|capacity| capacity.storage_class_name == class);
-        let free_volumes =
-            volumes.iter().filter(|volume| is_free(volume, class)).cloned().collect();
-        let target = Target { class: found.clone(), free_volumes, capacities };
+        let target = Target { class: found.clone(), volumes, capacities };
         let own_namespace = server.service.unwrap_or_default().namespace;
-        Ok(Self { kubectl, target, toolbox, size, moves, volumes, own_namespace })
+        Ok(Self { kubectl, target, toolbox, size, moves, own_namespace })
     }
 
     pub async fn plan(&mut self, claim: Claim) -> Result<Plan> {
@@ -100,7 +96,8 @@ impl<'a> Planner<'a> {
             !["kube-system", &self.own_namespace].contains(&namespace),
             "Holdfast may not hold pods in namespace {namespace}; copy the data by hand"
         );
-        let volume = self.volumes.iter().find(|volume| meta::name(*volume) == volume_name(claim));
+        let volume =
+            self.target.volumes.iter().find(|volume| meta::name(*volume) == volume_name(claim));
         let volume = volume.context("it has no volume, and so no data; create it again")?;
         refuse(refusals::of_earlier_move(claim, self.moves))?;
         refuse(refusals::of_claim(claim, volume, pods))?;
@@ -142,11 +139,6 @@ impl<'a> Planner<'a> {
         };
         Record { status, details, volume }
     }
-}
-
-fn is_free(volume: &PersistentVolume, class: &str) -> bool {
-    let own_class = volume.spec.as_ref().and_then(|spec| spec.storage_class_name.as_deref());
-    own_class == Some(class) && claim_ref(volume).is_none()
 }
 
 /// Writes `bytes` as Kubernetes does.

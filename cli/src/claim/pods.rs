@@ -2,13 +2,14 @@
 
 use super::copier;
 use crate::connection::kubectl::Kubectl;
+use crate::provisioning::last_warning;
 use anyhow::Result;
 use health::kubernetes::{
-    Kubernetes, claims, container_statuses, has_terminated, node_name, pod_condition, pod_phase,
+    claims, container_statuses, has_terminated, node_name, pod_condition, pod_phase,
 };
 use health::startup::creation_error;
-use k8s_openapi::api::core::v1::{Event, Pod, PodSchedulingGate};
-use resources::{Resource, ResourceExt as _, meta};
+use k8s_openapi::api::core::v1::{Pod, PodSchedulingGate};
+use resources::{ResourceExt as _, meta};
 
 /// The controllers that replace a deleted pod, and do not count that as a failure.
 const REPLACING: [&str; 4] = ["StatefulSet", "ReplicaSet", "DaemonSet", "ReplicationController"];
@@ -100,12 +101,4 @@ pub async fn delay(kubectl: &Kubectl, pod: &Pod) -> String {
     };
     let reason = reason.unwrap_or_else(|| pod_phase(pod).to_owned());
     format!("waiting for pod {} ({reason})", meta::name(pod))
-}
-
-/// The newest Warning Event about `object`, if one can be read.
-pub async fn last_warning(kubectl: &Kubectl, object: &impl Resource) -> Option<String> {
-    let own = format!("type=Warning,involvedObject.uid={}", meta::uid(object));
-    let events = kubectl.namespaced::<Event>(meta::namespace(object)).with_fields(&own);
-    let objects = events.query_list().await.ok()?.into_iter().map(Into::into).collect();
-    Kubernetes { objects, log_tails: Vec::new() }.warnings(object).into_iter().next()
 }

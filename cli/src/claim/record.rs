@@ -62,25 +62,25 @@ pub struct Exchange {
 
 impl Record {
     /// The move away from `volume`, if there is one.
-    pub fn of(volume: PersistentVolume) -> Result<Option<Self>> {
-        let Some(status) = annotation(&volume, ANNOTATION) else { return Ok(None) };
-        let details = annotation(&volume, DETAILS_ANNOTATION).unwrap_or_default();
+    pub fn of(volume: &PersistentVolume) -> Result<Option<Self>> {
+        let Some(status) = annotation(volume, ANNOTATION) else { return Ok(None) };
+        let details = annotation(volume, DETAILS_ANNOTATION).unwrap_or_default();
         let invalid = || {
             format!(
                 "cannot read the annotations of the move on PersistentVolume {}; use the release of \
                  `holdfast` that began it",
-                meta::name(&volume)
+                meta::name(volume)
             )
         };
         let status = serde_json::from_str(status).with_context(invalid)?;
         let details = serde_json::from_str(details).with_context(invalid)?;
-        Ok(Some(Self { status, details, volume }))
+        Ok(Some(Self { status, details, volume: volume.clone() }))
     }
 
-    /// All moves in the cluster.
-    pub async fn all(kubectl: &Kubectl) -> Result<Vec<Self>> {
+    /// The moves away from any of `volumes`.
+    pub fn all(volumes: &[PersistentVolume]) -> Result<Vec<Self>> {
         let mut records = Vec::new();
-        for volume in kubectl.all::<PersistentVolume>().query_list().await? {
+        for volume in volumes {
             records.extend(Self::of(volume)?);
         }
         Ok(records)
@@ -90,7 +90,7 @@ impl Record {
     pub async fn reload(&self, kubectl: &Kubectl) -> Result<Option<Self>> {
         let volume = kubectl.all::<PersistentVolume>().query_optional(self.old_volume()).await?;
         let Some(volume) = volume else { return Ok(None) };
-        Ok(Self::of(volume)?.filter(|record| record.details.id == self.details.id))
+        Ok(Self::of(&volume)?.filter(|record| record.details.id == self.details.id))
     }
 
     /// Stores the record with `phase`. Fails if the volume has changed since it was read.

@@ -2,23 +2,22 @@
 
 use super::record::Record;
 use super::{claims, pods};
+use crate::provisioning::{Request, is_static, largest_volume};
 use health::kubernetes::{claim_ref, has_terminated};
 use health::size;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim as Claim, Pod};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use resources::{ResourceExt as _, meta};
-use types::parse_size;
 
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 const PROTECTION: &str = "kubernetes.io/pvc-protection";
 const GIB: u64 = 1 << 30;
 
 /// The class that claims are moved to.
 pub struct Target {
     pub class: StorageClass,
-    /// Its volumes that have no claim.
-    pub free_volumes: Vec<PersistentVolume>,
-    /// The free space that its driver has published.
+    /// The volumes of all classes, except those that are planned for another claim.
+    pub volumes: Vec<PersistentVolume>,
+    /// The free space that the drivers of all classes have published.
     pub capacities: Vec<CSIStorageCapacity>,
 }
 
@@ -86,8 +85,14 @@ impl Target {
                  which the temporary claim lacks; use a class that names one Secret"
             ));
         }
-        if self.class.provisioner == NO_PROVISIONER {
-            let found = self.free_volumes.iter().position(|volume| suits(volume, claim, bytes));
+        if is_static(&self.class) {
+            let request = Request {
+                class: &self.class,
+                bytes,
+                access_modes: claims::access_modes(claim),
+                is_block: claims::is_block(claim),
+            };
+            let found = self.volumes.iter().position(|volume| request.would_bind(volume));
             let Some(index) = found else {
                 return Some(format!(
                     "class {class} has no free PersistentVolume of {} with the claim's access modes \
@@ -95,9 +100,9 @@ impl Target {
                     size(bytes)
                 ));
             };
-            self.free_volumes.remove(index);
+            self.volumes.remove(index);
         }
-        let largest = self.capacities.iter().filter_map(largest_volume).max()?;
+        let largest = largest_volume(&self.class, &self.capacities)?;
         (largest < bytes).then(|| {
             format!(
                 "class {class} has space for {}, not for {}; add space, or pass a smaller --size",
@@ -111,18 +116,4 @@ impl Target {
 /// The templates of the CSI provisioner for the names of Secrets.
 fn depends_on_claim(parameter: &str) -> bool {
     parameter.contains("${pvc.name}") || parameter.contains("${pvc.annotations")
-}
-
-fn suits(volume: &PersistentVolume, claim: &Claim, bytes: u64) -> bool {
-    let spec = volume.spec.clone().unwrap_or_default();
-    let capacity = spec.capacity.unwrap_or_default().remove("storage").unwrap_or_default();
-    let modes = spec.access_modes.unwrap_or_default();
-    parse_size(&capacity.0).is_ok_and(|capacity| capacity >= bytes)
-        && (spec.volume_mode.as_deref() == Some("Block")) == claims::is_block(claim)
-        && claims::access_modes(claim).iter().all(|mode| modes.contains(mode))
-}
-
-fn largest_volume(published: &CSIStorageCapacity) -> Option<u64> {
-    let quantity = published.maximum_volume_size.as_ref().or(published.capacity.as_ref())?;
-    parse_size(&quantity.0).ok()
 }

@@ -1,15 +1,14 @@
 //! Repeats the steps of a move until it has ended, and says what it waits for.
 
 use super::record::Record;
-use super::seen::Seen;
 use super::steps::{Mover, Next};
 use super::{hold, pods};
 use crate::connection::kubectl::{Forbidden, Kubectl};
+use crate::terminal::progress::print_line;
 use anyhow::{Result, bail};
 use health::kubernetes::has_terminated;
 use health::moves::Phase;
-use k8s_openapi::api::core::v1::Pod;
-use std::io::{Write as _, stderr};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
@@ -61,11 +60,11 @@ impl<'k> Run<'k> {
     }
 
     async fn step(&mut self, mover: &mut Mover<'_>) -> Result<Option<Next>> {
-        let Some(seen) = Seen::read(self.kubectl, &self.record).await? else { return Ok(None) };
+        let Some(seen) = mover.observe(&self.record).await? else { return self.clean_up().await };
         self.record = seen.record.clone();
         let phase = self.record.status.phase;
         if phase == Phase::Moved {
-            return Ok(None);
+            return self.clean_up().await;
         }
         if matches!(phase, Phase::Stopping | Phase::Reverting) {
             let ready = seen.pods.iter().filter(|pod| pods::is_ready(pod)).count();
@@ -75,6 +74,16 @@ impl<'k> Run<'k> {
             self.ready_before = self.ready_before.max(ready);
         }
         mover.step(&seen).await.map(Some)
+    }
+
+    /// Removes the move's objects once more, because a command that was overtaken by another may have created
+    /// them again. Returns `None` when that is done.
+    async fn clean_up(&self) -> Result<Option<Next>> {
+        let namespace = &self.record.status.namespace;
+        let name = self.record.object_name();
+        self.kubectl.namespaced::<Pod>(namespace).start_deletion(&name)?;
+        self.kubectl.namespaced::<PersistentVolumeClaim>(namespace).start_deletion(&name)?;
+        Ok(hold::lift(self.kubectl, &self.record).await?.map(Next::Wait))
     }
 
     /// Waits until the pods that were stopped have been replaced by ready ones, so that the next claim of a
@@ -113,8 +122,7 @@ impl<'k> Run<'k> {
         let is_known =
             |(last, at): &(String, Instant)| *last == line && at.elapsed() < REPEAT_INTERVAL;
         if !text.is_empty() && !self.last_line.as_ref().is_some_and(is_known) {
-            // A closed terminal must not leave the application stopped.
-            let _ = writeln!(stderr(), "{line}");
+            print_line(&line);
             self.last_line = Some((line, Instant::now()));
         }
     }

@@ -14,6 +14,7 @@ use super::record::Record;
 use super::seen::Seen;
 use super::{claims, exchange, hold, pods};
 use crate::connection::kubectl::Kubectl;
+use crate::provisioning::last_warning;
 use anyhow::Result;
 use health::kubernetes::{node_name, volume_name};
 use health::moves::{ANNOTATION, Phase};
@@ -51,6 +52,12 @@ impl<'k> Mover<'k> {
         Self { kubectl, is_held: false, told: None, interruptions: 0, last_answer: Instant::now() }
     }
 
+    /// Reads the objects for the next step. Returns `None` if the move has ended.
+    pub async fn observe(&mut self, known: &Record) -> Result<Option<Seen>> {
+        // A pod can come and go while the pods cannot be read.
+        Seen::read(self.kubectl, known).await.inspect_err(|_| self.is_held = false)
+    }
+
     pub async fn step(&mut self, seen: &Seen) -> Result<Next> {
         if self.update_notice(seen)? {
             return Ok(Next::Continue);
@@ -68,7 +75,7 @@ impl<'k> Mover<'k> {
                 None => self.enter(&seen.record, Phase::Moved),
             },
             (Phase::Moved, _) => Ok(Next::Continue),
-            (Phase::Finishing, _) => self.finish(seen).await,
+            (Phase::Finishing, _) => self.finish(seen),
             (Phase::Reverting, _) => self.revert(seen).await,
             (Phase::Cancelling, _) => self.cancel(seen).await,
         }
@@ -157,7 +164,7 @@ impl<'k> Mover<'k> {
             State::Starting | State::Running => {
                 let unbound = seen.temporary.as_ref().filter(|claim| volume_name(claim).is_empty());
                 if let Some(claim) = unbound
-                    && let Some(warning) = pods::last_warning(self.kubectl, claim).await
+                    && let Some(warning) = last_warning(self.kubectl, claim).await
                 {
                     return Ok(Next::Wait(format!(
                         "waiting for the new volume ({warning}); to give up, interrupt this command and run it with --undo"
@@ -257,11 +264,7 @@ impl<'k> Mover<'k> {
         }
     }
 
-    async fn finish(&self, seen: &Seen) -> Result<Next> {
-        // A slower command may have imposed it again.
-        if let Some(awaited) = hold::lift(self.kubectl, &seen.record).await? {
-            return Ok(Next::Wait(awaited));
-        }
+    fn finish(&self, seen: &Seen) -> Result<Next> {
         let volumes = seen.record.exchange()?;
         let mut old_policy = None;
         if seen.is_bound_to(&volumes.new_volume) {
@@ -301,5 +304,29 @@ impl<'k> Mover<'k> {
             record.details.exchange.as_ref().filter(|_| seen.is_bound_to(record.old_volume()));
         record.erase(self.kubectl, volumes.map(|volumes| &*volumes.old_reclaim_policy))?;
         Ok(Next::Continue)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::claim::tests::{claim, record};
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn pods_are_not_known_to_be_stopped_after_the_api_server_was_unreachable() {
+        let seen = Seen {
+            record: record(&claim(json!({})), "1Gi"),
+            claim: None,
+            temporary: None,
+            copier: None,
+            pods: Vec::new(),
+            surveyors: Vec::new(),
+        };
+        let unreachable = Kubectl::new("false".as_ref(), Vec::new());
+        let mut mover = Mover { is_held: true, ..Mover::new(&unreachable) };
+        assert!(mover.is_application_stopped(&seen));
+        assert!(mover.observe(&seen.record).await.is_err());
+        assert!(!mover.is_application_stopped(&seen));
     }
 }

@@ -5,6 +5,7 @@ use super::copier::{self, State, Task};
 use super::record::Record;
 use super::{claims, pods};
 use crate::connection::kubectl::Kubectl;
+use crate::provisioning::last_warning;
 use anyhow::{Context as _, Result, bail, ensure};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim as Claim, Pod, PodTemplateSpec};
@@ -133,7 +134,7 @@ async fn await_output(kubectl: &Kubectl, record: &Record, job: &Job) -> Result<S
             _ if last_notice.elapsed() < NOTICE_INTERVAL => continue,
             Some((_, State::Running)) => None,
             Some((pod, _)) => Some(pods::delay(kubectl, pod).await),
-            None => Some(pods::last_warning(kubectl, job).await.unwrap_or("it has no pod".into())),
+            None => Some(last_warning(kubectl, job).await.unwrap_or("it has no pod".into())),
         };
         match awaited {
             Some(awaited) if begun.elapsed() > START_TIMEOUT => bail!(awaited),

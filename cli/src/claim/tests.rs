@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const GIB: u64 = 1 << 30;
 
 /// The bound claim `shop/data-pg-0`, with further `metadata`.
-fn claim(mut metadata: Value) -> Claim {
+pub fn claim(mut metadata: Value) -> Claim {
     metadata["namespace"] = "shop".into();
     metadata["name"] = "data-pg-0".into();
     metadata["uid"] = "u1".into();
@@ -39,7 +39,7 @@ fn pod(metadata: &Value, phase: &str) -> Pod {
     decode(json!({"metadata": metadata, "status": {"phase": phase}}))
 }
 
-fn record(claim: &Claim, size: &str) -> Record {
+pub fn record(claim: &Claim, size: &str) -> Record {
     let exchange =
         Exchange { claim: claims::manifest(claim), new_volume: "new".into(), ..Default::default() };
     Record {
@@ -99,10 +99,13 @@ fn data_must_fit_beside_the_filesystem() {
     assert_refusal(refusals::of_size(&claim, GIB, GIB), Some("--size 2Gi"));
 }
 
-fn target(class: &Value, free_volumes: &Value, capacities: &Value) -> Target {
+/// The class `b`, with the other fields of `class`.
+fn target(class: &Value, volumes: &Value, capacities: &Value) -> Target {
+    let mut class = class.clone();
+    class["metadata"] = json!({"name": "b"});
     Target {
-        class: decode(class.clone()),
-        free_volumes: decode(free_volumes.clone()),
+        class: decode(class),
+        volumes: decode(volumes.clone()),
         capacities: decode(capacities.clone()),
     }
 }
@@ -110,8 +113,7 @@ fn target(class: &Value, free_volumes: &Value, capacities: &Value) -> Target {
 #[test]
 fn a_static_volume_is_planned_for_one_claim_only() {
     let class = json!({"provisioner": "kubernetes.io/no-provisioner"});
-    let free =
-        json!([{"spec": {"capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"]}}]);
+    let free = json!([{"spec": {"storageClassName": "b", "capacity": {"storage": "2Gi"}, "accessModes": ["ReadWriteOnce"]}}]);
     let mut target = target(&class, &free, &json!([]));
     let claim = claim(json!({}));
     assert_refusal(target.take_volume(&claim, 3 * GIB), Some("no free PersistentVolume of 3 GiB"));
@@ -165,14 +167,15 @@ fn new_claim_keeps_what_the_user_wrote_and_nothing_of_the_old_volume() {
 fn advice_names_the_template_that_created_the_claim() {
     let claim = claim(json!({}));
     let templates = json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]});
-    let sets =
-        ["other", "pg"].map(|name| decode(json!({"metadata": {"name": name}, "spec": templates})));
+    let sets = [("shop", "other"), ("blog", "pg"), ("shop", "pg")].map(|(namespace, name)| {
+        decode(json!({"metadata": {"namespace": namespace, "name": name}, "spec": templates}))
+    });
     let advice = manifests::advice(&record(&claim, "1Gi"), &sets);
     assert!(
         advice
             .starts_with("StatefulSet shop/pg: set storageClassName: b in the claim template data")
     );
-    let advice = manifests::advice(&record(&claim, "2Gi"), &sets[..1]);
+    let advice = manifests::advice(&record(&claim, "2Gi"), &sets[..2]);
     assert!(advice.starts_with(
         "PersistentVolumeClaim shop/data-pg-0: set storageClassName: b and storage: 2Gi"
     ));

@@ -155,7 +155,7 @@ pub async fn observing<T>(
     }
 }
 
-fn print_line(line: &str) {
-    // A closed standard error must not stop the work.
+/// Like `eprintln!`, but a closed standard error does not stop the work.
+pub(crate) fn print_line(line: &str) {
     let _ = writeln!(stderr(), "{line}");
 }

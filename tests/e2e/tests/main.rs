@@ -6,6 +6,7 @@ mod bad_input;
 mod bad_sectors;
 mod catalogue;
 mod claim_copy;
+mod claim_interrupt;
 mod csi_node;
 mod csi_sanity;
 mod demo;

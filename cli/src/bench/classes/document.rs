@@ -1,7 +1,7 @@
 //! Puts a report into words and tables, and formats those as plain text and as Markdown.
 
 use super::report::{Cell, Class, Comparison, Report};
-use super::spread::{MIN_ROUNDS, Verdict};
+use crate::bench::spread::{MIN_ROUNDS, Verdict};
 use crate::terminal::output::{Table, size};
 
 pub const TITLE: &str = "Comparison of StorageClasses";

@@ -10,7 +10,8 @@ pub struct Failure {
 
 impl Failure {
     pub fn new(reason: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { reason: reason.into(), detail: detail.into() }
+        // It may quote an Event or a pod's output, which must not send commands to the terminal.
+        Self { reason: reason.into(), detail: detail.into().replace(char::is_control, " ") }
     }
 
     pub fn of(reason: impl Into<String>, error: &anyhow::Error) -> Self {

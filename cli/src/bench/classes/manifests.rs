@@ -1,14 +1,14 @@
 //! The objects of a run: one Job, which owns a claim and a pod for each class.
 
 use super::plan::Plan;
-use crate::toolbox::Toolbox;
+use crate::installation::node_job::mount;
+use crate::toolbox::{Toolbox, on_node};
 use health::kubernetes::{NAME_LABEL, taints};
 use k8s_openapi::api::batch::v1::{Job, JobSpec};
 use k8s_openapi::api::core::v1::{
-    Affinity, Capabilities, Container, EmptyDirVolumeSource, Node, NodeAffinity, NodeSelector,
-    NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeClaim, PersistentVolumeClaimSpec,
-    PersistentVolumeClaimVolumeSource, Pod, PodSecurityContext, PodSpec, PodTemplateSpec,
-    ResourceRequirements, SeccompProfile, SecurityContext, Toleration, Volume, VolumeMount,
+    Capabilities, Container, EmptyDirVolumeSource, Node, PersistentVolumeClaim,
+    PersistentVolumeClaimSpec, PersistentVolumeClaimVolumeSource, Pod, PodSecurityContext, PodSpec,
+    PodTemplateSpec, ResourceRequirements, SeccompProfile, SecurityContext, Toleration, Volume,
     VolumeResourceRequirements,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 use resources::meta;
 
 pub const CONTAINER: &str = "bench";
+pub const ACCESS_MODE: &str = "ReadWriteOnce";
 /// The label whose value is the name of the run.
 pub const RUN_LABEL: &str = "holdfast.dev/bench";
 /// An `emptyDir`, and therefore on the disk of kubelet's directory.
@@ -61,7 +62,7 @@ impl Manifests<'_> {
     pub fn claim(&self, name: &str, class: &str) -> PersistentVolumeClaim {
         let requests = [("storage".into(), Quantity(self.plan.claim_bytes.to_string()))];
         let spec = PersistentVolumeClaimSpec {
-            access_modes: Some(vec!["ReadWriteOnce".into()]),
+            access_modes: Some(vec![ACCESS_MODE.into()]),
             storage_class_name: Some(class.into()),
             resources: Some(VolumeResourceRequirements {
                 requests: Some(requests.into()),
@@ -108,7 +109,7 @@ impl Manifests<'_> {
                 },
                 Volume { name: "node".into(), empty_dir: Some(empty), ..Default::default() },
             ]),
-            affinity: Some(self.affinity()),
+            affinity: Some(on_node(meta::name(self.node))),
             tolerations: Some(tolerations.collect()),
             restart_policy: Some("Never".into()),
             automount_service_account_token: Some(false),
@@ -127,23 +128,6 @@ impl Manifests<'_> {
             }),
             ..Default::default()
         }
-    }
-
-    /// `nodeName` would bypass the scheduler, without which `WaitForFirstConsumer` provisions nothing.
-    fn affinity(&self) -> Affinity {
-        let on_node = NodeSelectorRequirement {
-            key: "metadata.name".into(),
-            operator: "In".into(),
-            values: Some(vec![meta::name(self.node).into()]),
-        };
-        let term = NodeSelectorTerm { match_fields: Some(vec![on_node]), match_expressions: None };
-        let node_affinity = NodeAffinity {
-            required_during_scheduling_ignored_during_execution: Some(NodeSelector {
-                node_selector_terms: vec![term],
-            }),
-            ..Default::default()
-        };
-        Affinity { node_affinity: Some(node_affinity), ..Default::default() }
     }
 
     fn container(&self, name: &str) -> Container {
@@ -170,8 +154,4 @@ impl Manifests<'_> {
             ..Default::default()
         }
     }
-}
-
-fn mount(name: &str, path: &str) -> VolumeMount {
-    VolumeMount { name: name.into(), mount_path: path.into(), ..Default::default() }
 }

@@ -21,7 +21,6 @@ mod report;
 mod rounds;
 mod sample;
 mod selection;
-mod spread;
 mod start;
 mod survey;
 #[cfg(test)]
@@ -208,7 +207,11 @@ pub async fn compare(
             return Ok(ExitCode::from(INTERRUPTED as u8));
         }
     };
-    status.and_then(|status| deleted.map(|()| status))
+    // Objects that are left behind matter more than any other error, and a closed pipe counts as a success.
+    if let (Err(error), Err(_)) = (&status, &deleted) {
+        eprintln!("holdfast: {error:#}");
+    }
+    deleted.and(status)
 }
 
 /// Fails unless the namespace accepts all objects. Returns a pod with the namespace's defaults.

@@ -1,9 +1,9 @@
 //! Adds up what a run will create, and compares that with the namespace's ResourceQuotas.
 
+use crate::provisioning::thousandths;
 use crate::terminal::output::size;
 use anyhow::{Result, bail};
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use resources::meta;
 use std::collections::BTreeMap;
 
@@ -77,15 +77,6 @@ impl Demand {
             );
         }
         Ok(())
-    }
-}
-
-/// The API server writes every fraction with the suffix `m`. It also refuses what is not a quantity, so
-/// only one that is too large fails to parse.
-pub fn thousandths(Quantity(text): &Quantity) -> u128 {
-    match text.strip_suffix('m') {
-        Some(number) => number.parse().unwrap_or(u64::MAX.into()),
-        None => u128::from(types::parse_size(text).unwrap_or(u64::MAX)) * 1000,
     }
 }
 

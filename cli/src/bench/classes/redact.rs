@@ -24,7 +24,13 @@ const PRIVATE_KEYS: &str =
 const VENDORS: &str = "holdfast.dev longhorn.io portworx.com k8s.io kubernetes.io ceph.com linbit.com \
     openebs.io io.openebs.csi-mayastor rancher.io topolvm.io aws.com gke.io azure.com vmware.com \
     netapp.io openstack.org hetzner.cloud digitalocean.com";
+/// The other words in the names of those vendors' drivers.
+const DRIVER_WORDS: &str = "csi driver no provisioner local path hostpath volume storage block disk file \
+    nfs smb iscsi lvm zfs rbd cephfs rook ceph pxd portworx linstor ebs efs pd filestore vsphere trident \
+    cinder manila dobs";
 
+/// An IPv4 address, also in the form that is usual in a name.
+static ADDRESS: LazyLock<Regex> = LazyLock::new(|| pattern(r"[0-9]{1,3}([.-][0-9]{1,3}){3}"));
 static NUMBER: LazyLock<Regex> = LazyLock::new(|| pattern(r"^[0-9]{1,7}(\.[0-9])?([kKMGT]i?)?$"));
 static VERSION: LazyLock<Regex> = LazyLock::new(|| pattern(r"[0-9]+\.[0-9]+(\.[0-9]+)?"));
 
@@ -38,7 +44,7 @@ pub fn word(text: &str) -> &str {
     if is_known || NUMBER.is_match(text) { text } else { HIDDEN }
 }
 
-/// The value of a class's parameter. The keys are defined by the driver, and are always shown.
+/// The value of a class's parameter. The keys are defined by the driver, and are shown.
 pub fn parameter<'v>(key: &str, value: &'v str) -> &'v str {
     let key = key.to_lowercase();
     let is_private = key.ends_with("id") || PRIVATE_KEYS.split(' ').any(|part| key.contains(part));
@@ -58,12 +64,21 @@ pub fn mount_options(options: &str) -> String {
     Vec::from_iter(shown).join(",")
 }
 
-pub fn provisioner(name: &str) -> &str {
-    let domain = name.split('/').next().unwrap_or_default();
-    let is_known = VENDORS
-        .split(' ')
-        .any(|vendor| domain == vendor || domain.ends_with(&format!(".{vendor}")));
-    if is_known { name } else { HIDDEN }
+/// Of a driver that was installed under a name of the site's, such as `nas1.csi.k8s.io`, only the vendor is shown.
+pub fn provisioner(name: &str) -> String {
+    let (domain, path) = name.split_once('/').unwrap_or((name, ""));
+    for vendor in VENDORS.split(' ') {
+        let Some(prefix) = domain.strip_suffix(vendor) else { continue };
+        if !prefix.is_empty() && !prefix.ends_with('.') {
+            continue;
+        }
+        let mut words = prefix.split(['.', '-']).chain(path.split('-'));
+        if words.all(|word| word.is_empty() || DRIVER_WORDS.split(' ').any(|known| known == word)) {
+            return name.to_owned();
+        }
+        return format!("{HIDDEN}.{vendor}");
+    }
+    HIDDEN.to_owned()
 }
 
 /// The first version number in `text`. A kernel's suffix can name the machine that has built it.
@@ -71,8 +86,8 @@ pub fn version(text: &str) -> String {
     VERSION.find(text).map_or("unknown", |found| found.as_str()).to_owned()
 }
 
-/// Replaces the names of `nodes` in a name that the user has chosen, such as `local-worker-1`.
-pub fn without_nodes(name: &str, nodes: &[String]) -> String {
+/// Replaces addresses and the names of `nodes` in a name that the user has chosen, such as `local-worker-1`.
+pub fn without_hosts(name: &str, nodes: &[String]) -> String {
     let mut shown = name.to_owned();
     for node in nodes {
         let host = node.split('.').next().filter(|host| host.parse::<u8>().is_err());
@@ -81,7 +96,7 @@ pub fn without_nodes(name: &str, nodes: &[String]) -> String {
             shown = whole_word.replace_all(&shown, "NODE").into_owned();
         }
     }
-    shown
+    ADDRESS.replace_all(&shown, "ADDRESS").into_owned()
 }
 
 #[cfg(test)]
@@ -128,9 +143,13 @@ mod tests {
         assert_eq!(provisioner("driver.longhorn.io"), "driver.longhorn.io");
         assert_eq!(provisioner("rancher.io/local-path"), "rancher.io/local-path");
         assert_eq!(provisioner("nas1.example.org/nfs"), HIDDEN);
+        assert_eq!(provisioner("nas1.nfs.csi.k8s.io"), "(hidden).k8s.io");
+        assert_eq!(provisioner("rancher.io/local-path-nas1"), "(hidden).rancher.io");
+        assert_eq!(provisioner("nas1-k8s.io"), HIDDEN);
         assert_eq!(version("6.1.0-builder7"), "6.1.0");
         let nodes = ["worker-1.example.org".to_owned(), "a".to_owned()];
-        assert_eq!(without_nodes("local-worker-1", &nodes), "local-NODE");
-        assert_eq!(without_nodes("fast", &nodes), "fast");
+        assert_eq!(without_hosts("local-worker-1", &nodes), "local-NODE");
+        assert_eq!(without_hosts("nfs-10-0-0-7", &nodes), "nfs-ADDRESS");
+        assert_eq!(without_hosts("fast", &nodes), "fast");
     }
 }

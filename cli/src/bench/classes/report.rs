@@ -7,9 +7,9 @@ use super::redact;
 use super::replicators::Placement;
 use super::rounds::{Measured, Results};
 use super::sample::Sample;
-use super::spread::{self, Spread, Verdict};
 use super::survey::Survey;
 use super::worker::Turn;
+use crate::bench::spread::{self, Spread, Verdict};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 use resources::meta;
@@ -128,9 +128,11 @@ impl Report {
         );
         let mut classes = Vec::new();
         for (&position, outcome) in &results.classes {
-            let mut class = survey.class(&names[position]).map(Class::declared).unwrap_or_default();
-            class.name = redact::without_nodes(&names[position], &nodes);
-            class.provisioner = class.provisioner.map(|name| redact::without_nodes(&name, &nodes));
+            let mut class = survey
+                .class(&names[position])
+                .map(|class| Class::declared(class, &nodes))
+                .unwrap_or_default();
+            class.name = redact::without_hosts(&names[position], &nodes);
             if classes.iter().any(|other: &Class| other.name == class.name) {
                 class.name += &format!(" ({})", position + 1);
             }
@@ -153,12 +155,14 @@ impl Report {
 }
 
 impl Class {
-    fn declared(class: &StorageClass) -> Self {
+    fn declared(class: &StorageClass, nodes: &[String]) -> Self {
         let parameters = class.parameters.iter().flatten();
         Self {
-            provisioner: Some(redact::provisioner(&class.provisioner).to_owned()),
+            provisioner: Some(redact::provisioner(&class.provisioner)),
             parameters: parameters
-                .map(|(key, value)| (key.clone(), redact::parameter(key, value).to_owned()))
+                .map(|(key, value)| {
+                    (redact::without_hosts(key, nodes), redact::parameter(key, value).to_owned())
+                })
                 .collect(),
             mount_options: class
                 .mount_options

@@ -113,7 +113,11 @@ impl<'a> Rounds<'a> {
         {
             match class.worker.measure_node(workload).await {
                 Ok(sample) => results.node_commits.push(sample),
-                Err(error) => self.warn(&format!("Cannot measure the node's own disk: {error:#}")),
+                Err(error) => {
+                    let Failure { reason, detail } =
+                        Failure::of("Cannot measure the node's own disk", &error);
+                    self.warn(&format!("{reason}: {detail}"));
+                }
             }
         }
         remaining
@@ -133,7 +137,7 @@ impl<'a> Rounds<'a> {
         let pod = self.manifests.name(candidate.position);
         let volume =
             start(self.kubectl, self.manifests, &pod, class, self.start_timeout, |reason| {
-                self.show(0, &format!("waiting for the pod of {class}; last Event: {reason}"));
+                self.show(0, &format!("waiting for the pod of {class} ({reason})"));
             })
             .await?;
 

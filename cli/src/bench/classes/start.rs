@@ -3,9 +3,10 @@
 use super::failure::Failure;
 use super::manifests::Manifests;
 use crate::connection::kubectl::Kubectl;
+use crate::provisioning::last_warning;
 use anyhow::Result;
-use health::kubernetes::{container_statuses, has_terminated, last_seen, pod_phase, volume_name};
-use k8s_openapi::api::core::v1::{Event, PersistentVolumeClaim, Pod};
+use health::kubernetes::{container_statuses, has_terminated, pod_phase, volume_name};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -58,23 +59,26 @@ pub async fn start(
 }
 
 async fn observe(kubectl: &Kubectl, namespace: &str, name: &str) -> Result<State> {
-    // The claim and the pod have the same name.
-    let about_both = format!("involvedObject.name={name}");
-    // A claim is bound before its pod runs, so the pod is read first.
-    let pod = kubectl.namespaced(namespace).query(name).await?;
-    let (claim, events) = tokio::try_join!(
-        kubectl.namespaced(namespace).query(name),
-        kubectl.namespaced(namespace).with_fields(&about_both).query_list(),
-    )?;
-    Ok(state(&pod, &claim, &events))
+    // A claim is bound before its pod runs, so the pod is read first. Both have the same name.
+    let pod: Pod = kubectl.namespaced(namespace).query(name).await?;
+    let claim: PersistentVolumeClaim = kubectl.namespaced(namespace).query(name).await?;
+    // The scheduler only repeats that a claim is not bound, so the claim's own warning comes first.
+    let mut warning = None;
+    if volume_name(&claim).is_empty() {
+        warning = last_warning(kubectl, &claim).await;
+    }
+    if warning.is_none() {
+        warning = last_warning(kubectl, &pod).await;
+    }
+    Ok(state(&pod, &claim, warning.unwrap_or_else(|| "no warning yet".into())))
 }
 
-fn state(pod: &Pod, claim: &PersistentVolumeClaim, events: &[Event]) -> State {
+/// `detail` is Kubernetes' explanation for a pod that does not run.
+fn state(pod: &Pod, claim: &PersistentVolumeClaim, detail: String) -> State {
     if pod_phase(pod) == "Running" {
         return State::Running { volume: volume_name(claim).to_owned() };
     }
     if volume_name(claim).is_empty() {
-        let detail = explanation(events.iter());
         // A driver repeats this answer, unlike a timeout or a lack of space.
         if detail.contains("code = InvalidArgument") {
             let reason =
@@ -83,9 +87,6 @@ fn state(pod: &Pod, claim: &PersistentVolumeClaim, events: &[Event]) -> State {
         }
         return State::Waiting(Failure::new(NOT_PROVISIONED, detail));
     }
-    let detail = explanation(
-        events.iter().filter(|event| event.involved_object.kind.as_deref() == Some("Pod")),
-    );
     let mut reasons = container_statuses(pod)
         .filter_map(|status| status.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
     if reasons.any(|reason| IMAGE_ERRORS.contains(&reason)) {
@@ -98,37 +99,20 @@ fn state(pod: &Pod, claim: &PersistentVolumeClaim, events: &[Event]) -> State {
     }
 }
 
-/// The message of the newest warning, or else of the newest Event. A warning about the claim comes first,
-/// because the scheduler only repeats that the claim is not bound.
-fn explanation<'e>(events: impl Iterator<Item = &'e Event>) -> String {
-    let best = events.max_by_key(|event| {
-        let is_warning = event.type_.as_deref() == Some("Warning");
-        let is_about_claim = event.involved_object.kind.as_deref() == Some("PersistentVolumeClaim");
-        (is_warning, is_about_claim, last_seen(event))
-    });
-    best.and_then(|event| event.message.clone()).unwrap_or_else(|| "none yet".into())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::decode;
-    use serde_json::json;
 
     #[test]
     fn drivers_message_stays_out_of_the_reason() {
         for (code, is_final) in [("InvalidArgument", true), ("DeadlineExceeded", false)] {
             let message = format!("rpc error: code = {code} desc = nas1 (10.0.0.7)");
-            let about = json!({ "kind": "PersistentVolumeClaim" });
-            let event = decode(
-                json!({ "metadata": {}, "type": "Warning", "involvedObject": about, "message": message }),
-            );
-            let failure = match state(&Pod::default(), &PersistentVolumeClaim::default(), &[event])
-            {
-                State::Failed(failure) if is_final => failure,
-                State::Waiting(failure) if !is_final => failure,
-                other => panic!("{code}: {other:?}"),
-            };
+            let failure =
+                match state(&Pod::default(), &PersistentVolumeClaim::default(), message.clone()) {
+                    State::Failed(failure) if is_final => failure,
+                    State::Waiting(failure) if !is_final => failure,
+                    other => panic!("{code}: {other:?}"),
+                };
             assert_eq!(failure.detail, message);
             assert!(!failure.reason.contains("nas1"), "{failure:?}");
         }

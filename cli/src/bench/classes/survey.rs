@@ -2,17 +2,16 @@
 //! volume behind, on which node, and whether their drivers have the space.
 
 use super::failure::Failure;
-use super::quota::thousandths;
+use super::manifests::ACCESS_MODE;
 use crate::connection::api::ApiType;
 use crate::connection::kubectl::{Forbidden, Kubectl};
+use crate::provisioning::{Request, is_static, largest_volume};
 use crate::terminal::output::size;
 use anyhow::{Context as _, Result, bail};
-use health::kubernetes::{claim_ref, is_ready, taints};
+use health::kubernetes::{is_ready, taints};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, TopologySelectorTerm};
 use k8s_openapi::api::storage::v1::{CSIStorageCapacity, StorageClass};
 use resources::meta::{label, name};
-
-const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
 #[derive(Default)]
 pub struct Survey {
@@ -56,8 +55,10 @@ impl Survey {
 
     /// Fails if a claim of `class` would get a volume that is not created and deleted with it.
     pub fn check_disposable(&self, class: &StorageClass, claim_bytes: u64) -> Result<(), Failure> {
-        let existing = self.volumes.iter().find(|volume| would_bind(volume, class, claim_bytes));
-        let cause = if class.provisioner == NO_PROVISIONER || existing.is_some() {
+        let access_modes = &[ACCESS_MODE.to_owned()];
+        let request = Request { class, bytes: claim_bytes, access_modes, is_block: false };
+        let existing = self.volumes.iter().find(|volume| request.would_bind(volume));
+        let cause = if is_static(class) || existing.is_some() {
             "its claim would take an existing PersistentVolume"
         } else if class.reclaim_policy.as_deref() == Some("Retain") {
             "its reclaimPolicy is Retain, so its volume would stay behind"
@@ -99,19 +100,13 @@ impl Survey {
     fn suits(&self, node: &Node, class: &StorageClass, claim_bytes: u64) -> bool {
         let terms = class.allowed_topologies.as_deref().unwrap_or_default();
         let is_allowed = terms.is_empty() || terms.iter().any(|term| is_in_topology(node, term));
-        let is_published =
-            self.capacities.iter().any(|entry| entry.storage_class_name == name(class));
+        let is_published = largest_volume(class, &self.capacities).is_some();
         is_allowed && self.free_bytes(node, class).map_or(!is_published, |free| free >= claim_bytes)
     }
 
     /// The capacity that the class's driver publishes for `node`, if it does.
     fn free_bytes(&self, node: &Node, class: &StorageClass) -> Option<u64> {
-        let entries =
-            self.capacities.iter().filter(|entry| entry.storage_class_name == name(class));
-        let free = entries.filter(|entry| is_reachable(entry, node)).filter_map(|entry| {
-            entry.capacity.iter().chain(&entry.maximum_volume_size).map(thousandths).min()
-        });
-        free.max().map(|free| (free / 1000) as u64)
+        largest_volume(class, self.capacities.iter().filter(|entry| is_reachable(entry, node)))
     }
 
     /// Fails if the driver publishes no capacity at all, which is also its answer for an invalid class.
@@ -149,15 +144,6 @@ impl Survey {
         }
         Ok(())
     }
-}
-
-/// Kubernetes binds an available volume of a class before it provisions a new one.
-fn would_bind(volume: &PersistentVolume, class: &StorageClass, claim_bytes: u64) -> bool {
-    let Some(spec) = &volume.spec else { return false };
-    let capacity = spec.capacity.as_ref().and_then(|capacity| capacity.get("storage"));
-    spec.storage_class_name.as_deref() == Some(name(class))
-        && claim_ref(volume).is_none()
-        && capacity.is_some_and(|capacity| thousandths(capacity) / 1000 >= claim_bytes.into())
 }
 
 fn is_usable(node: &Node) -> bool {
@@ -198,8 +184,10 @@ mod tests {
         let mut survey = Survey::default();
         assert_eq!(survey.check_disposable(&class("csi", "Delete"), GIB), Ok(()));
         assert!(survey.check_disposable(&class("csi", "Retain"), GIB).is_err());
-        assert!(survey.check_disposable(&class(NO_PROVISIONER, "Delete"), GIB).is_err());
-        let spec = json!({ "storageClassName": "a", "capacity": { "storage": "1Gi" } });
+        assert!(
+            survey.check_disposable(&class("kubernetes.io/no-provisioner", "Delete"), GIB).is_err()
+        );
+        let spec = json!({ "storageClassName": "a", "capacity": { "storage": "1Gi" }, "accessModes": [ACCESS_MODE] });
         survey.volumes.push(decode(json!({ "spec": spec })));
         assert!(survey.check_disposable(&class("csi", "Delete"), GIB).is_err());
         assert_eq!(survey.check_disposable(&class("csi", "Delete"), 2 * GIB), Ok(()));

@@ -28,7 +28,7 @@ fn report() -> Report {
     survey.classes.push(decode(json!({
         "metadata": { "name": "nfs-worker-7" },
         "provisioner": "nas1.example.org/nfs",
-        "parameters": { "server": "nas1", "<script>|\u{1b}": "3" },
+        "parameters": { "server": "nas1", "weight.worker-7": "1", "10.0.0.7/tier": "1", "<script>|\u{1b}": "3" },
         "mountOptions": ["addr=10.0.0.7"],
     })));
     let classes = [
@@ -78,6 +78,7 @@ fn texts_from_the_cluster_are_escaped() {
     let report = report();
     assert!(!document::text(&report).contains('\u{1b}'));
     assert!(document::markdown(&report).contains(r"\<script\>\| =3"));
+    assert!(!Failure::new("it has failed", "\u{1b}[2J").line("a").contains('\u{1b}'));
     let html = page::html(&report);
     assert!(html.contains("&lt;script&gt;") && !html.contains("<script"), "{html}");
     assert_eq!(html.matches("<svg").count(), 2 * report.rows.len());

@@ -70,10 +70,7 @@ impl<'k> Mover<'k> {
             (Phase::Stopping, Some(_)) => self.stop(seen).await,
             (Phase::Completing, Some(claim)) => self.complete(seen, claim).await,
             (Phase::Exchanging, _) => self.exchange(seen).await,
-            (Phase::Starting, _) => match hold::lift(self.kubectl, &seen.record).await? {
-                Some(awaited) => Ok(Next::Wait(awaited)),
-                None => self.enter(&seen.record, Phase::Moved),
-            },
+            (Phase::Starting, _) => self.start(seen).await,
             (Phase::Moved, _) => Ok(Next::Continue),
             (Phase::Finishing, _) => self.finish(seen),
             (Phase::Reverting, _) => self.revert(seen).await,
@@ -261,6 +258,15 @@ impl<'k> Mover<'k> {
         match exchange::bind(self.kubectl, seen, &claims::on_new_volume(&seen.record)?).await? {
             Some(awaited) => Ok(Next::Wait(awaited)),
             None => self.enter(&seen.record, Phase::Starting),
+        }
+    }
+
+    async fn start(&mut self, seen: &Seen) -> Result<Next> {
+        // Another command may begin to undo the move meanwhile, which needs the hold again.
+        self.is_held = false;
+        match hold::lift(self.kubectl, &seen.record).await? {
+            Some(awaited) => Ok(Next::Wait(awaited)),
+            None => self.enter(&seen.record, Phase::Moved),
         }
     }
 

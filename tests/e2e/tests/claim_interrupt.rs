@@ -10,7 +10,7 @@ use std::process::Command;
 /// A cluster that has only `$VOLUME`. When a plan lists its claims, the user presses Ctrl-C.
 const KUBECTL: &str = r#"#!/bin/bash
 case "$*" in
-  *" persistentvolumeclaims --all-namespaces") kill -INT $PPID; exec tail --pid=$PPID -f /dev/null >&- 2>&- ;;
+  *" persistentvolumeclaims --all-namespaces") kill -INT $PPID; exec tail --pid=$PPID -f /dev/null ;;
   *" persistentvolumes --all-namespaces") echo "{\"items\": [$VOLUME]}" ;;
   *" persistentvolumes -- old") echo "$VOLUME" ;;
   *" get "*) echo '{"items": []}' ;;

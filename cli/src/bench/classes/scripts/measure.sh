@@ -20,12 +20,16 @@ if [ "${!#}" = small ]; then
   cat "postgres/base/$(psql --no-align --tuples-only --command="SELECT oid FROM pg_database WHERE datname = 'small'" postgres)"/* >/dev/null
 fi
 cd /tmp
-rm -f pgbench_log.*
-mark
-"$@"
-mark
+# On a busy node, connecting can take the whole turn. That says nothing of the volume: pgbench completes each transaction that it begins.
+count=0
+until ((count > 0)); do
+  rm -f pgbench_log.*
+  mark
+  "$@"
+  mark
+  count=$(cat pgbench_log.* | wc -l)
+done
 # The third field of the log is the latency of a transaction in microseconds.
-count=$(cat pgbench_log.* | wc -l)
 cut -d' ' -f3 pgbench_log.* | sort --numeric-sort --buffer-size=8M | awk -v count="$count" '
   NR == int((count * 50 + 99) / 100) { print "p50_us = " $1 }
   NR == int((count * 99 + 99) / 100) { print "p99_us = " $1 }'

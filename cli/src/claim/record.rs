@@ -6,7 +6,7 @@
 use super::copier::PodSettings;
 use super::patch::{Metadata, Patch};
 use crate::connection::kubectl::Kubectl;
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use health::moves::{ANNOTATION, MoveStatus, Phase};
 use k8s_openapi::api::core::v1::{
     ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
@@ -120,7 +120,15 @@ impl Record {
             persistent_volume_reclaim_policy: reclaim_policy.map(str::to_owned),
             ..Default::default()
         });
-        kubectl.all::<PersistentVolume>().patch(self.old_volume(), &Patch { metadata, spec })
+        let patch = Patch { metadata, spec };
+        match kubectl.all::<PersistentVolume>().patch(self.old_volume(), &patch) {
+            // kubectl's message would repeat the whole record.
+            Err(error) if error.to_string().contains("the object has been modified") => bail!(
+                "the move of claim {} has changed meanwhile; see `holdfast claim status`",
+                self.status.full_name()
+            ),
+            written => written,
+        }
     }
 
     pub fn old_volume(&self) -> &str {

@@ -1,15 +1,14 @@
 //! PostgreSQL commits rows while its claim is moved, and while everything that takes part in the move is killed.
 
 use super::support::{
-    HOLDFAST, LOCAL, LocalVolume, NODE, assert_no_trace, class_of, command, text, try_move,
+    HOLDFAST, LOCAL, LocalVolume, NODE, PausedMove, assert_no_trace, class_of, command,
+    false_kubectl, text, try_move,
 };
 use crate::everyday::operator::plugin;
 use kubernetes::TIMEOUT;
-use kubernetes::fixture::{Fixture, Namespace, now};
+use kubernetes::fixture::{FaultGuard, Fixture, Namespace, now};
 use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
 
 const CLAIM: &str = "data-pg-0";
 const MOVE_IN: &str = "data-pg-0 --to holdfast-replicated";
@@ -22,10 +21,7 @@ fn move_with_kills(
     arguments: &str,
     mut after_kill: impl FnMut(&str),
 ) {
-    let directory = tempfile::tempdir().unwrap();
-    let kubectl = directory.path().join("kubectl");
-    fs::write(&kubectl, include_str!("killing-kubectl.sh")).unwrap();
-    fs::set_permissions(&kubectl, Permissions::from_mode(0o755)).unwrap();
+    let directory = false_kubectl(include_str!("killing-kubectl.sh"));
     loop {
         let mut killed = command(cluster, directory.path(), namespace, arguments);
         let output = killed.env("KUBECTL", cluster.program()).output().unwrap();
@@ -125,6 +121,35 @@ fn postgres_moves_out_although_the_copying_pod_its_node_and_a_gate_are_lost() {
     assert_eq!(postgres.sql(0, "select to_regclass('since_the_move')").unwrap(), "");
     assert_eq!(postgres.sql(0, "select count(*) > 0 from ledger").unwrap(), "t");
     cluster.kubectl(&["delete", "pv", "e2e-move-out"]).unwrap();
+    assert_no_trace(&cluster);
+    cluster.wait_healthy(TIMEOUT).unwrap();
+}
+
+#[test]
+#[ignore = "only in `make prove`"]
+fn postgres_returns_to_its_old_volume_if_the_copying_node_stays_down() {
+    let name = "postgres_returns_to_its_old_volume_if_the_copying_node_stays_down";
+    let Some(cluster) = Fixture::with_fault(name, "in") else { return };
+    // No other node can mount the new volume.
+    let new = LocalVolume::new(&cluster, "e2e-move-down", "1Gi", "ReadWriteOnce");
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-down").unwrap();
+    let spec = Spec { node: Some(NODE.into()), ..Spec::default() };
+    let postgres = Postgres::start(&cluster, &namespace, &spec).unwrap();
+    let ledger = Ledger::start(&cluster, &namespace, "n1").unwrap();
+    let old_volume = postgres.volume(0).unwrap();
+
+    let arguments = format!("{CLAIM} --to {LOCAL}");
+    let stopped = PausedMove::start(&cluster, &namespace, &arguments, "touch /state/stopped");
+    let boot = FaultGuard(&cluster, NODE.into(), "boot");
+    cluster.fault("crash", NODE).unwrap();
+    let failure = stopped.resume().unwrap_err();
+    assert!(failure.contains("was cancelled, and its old volume is unchanged"), "{failure}");
+    assert_eq!(postgres.volume(0).unwrap(), old_volume);
+    ledger.after(now(), TIMEOUT).unwrap();
+    ledger.audit().unwrap();
+
+    drop(boot);
+    drop(new);
     assert_no_trace(&cluster);
     cluster.wait_healthy(TIMEOUT).unwrap();
 }

@@ -1,11 +1,11 @@
 //! Claims and namespaces that are not the usual ones.
 
-use super::support::{Claim, HOLDFAST, application, assert_no_trace, class_of, try_move};
+use super::support::{
+    Claim, HOLDFAST, IDLE, SINGLE, application, assert_no_trace, class_of, try_move,
+};
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::{TIMEOUT, poll};
-
-const SINGLE: &str = "holdfast-single";
-const IDLE: [&str; 2] = ["true", "true"];
+use serde_json::{Value, json};
 
 #[test]
 #[ignore = "only in `make prove`"]
@@ -25,12 +25,12 @@ fn a_namespace_with_a_block_claim_and_an_exclusive_one_moves_within_a_tight_quot
     let refusal = try_move(&cluster, &namespace, &format!("--to {SINGLE}")).unwrap_err();
     assert!(refusal.contains("enforce=baseline") && refusal.contains("2 of 2 claims"), "{refusal}");
     set_pod_security(&cluster, &namespace, "baseline");
-    set_quota(&cluster, &namespace, "191Mi");
+    set_tight_quota(&cluster, &namespace, "191Mi");
     let refusal = try_move(&cluster, &namespace, &format!("--to {SINGLE}")).unwrap_err();
     assert!(refusal.contains("raise the quota"), "{refusal}");
     assert_no_trace(&cluster);
 
-    set_quota(&cluster, &namespace, "192Mi");
+    set_tight_quota(&cluster, &namespace, "192Mi");
     try_move(&cluster, &namespace, &format!("--from {HOLDFAST} --to {SINGLE}")).unwrap();
     assert_eq!(block.exec(0, &["sh", "-c", "tail -c 1048576 /data | head -1"]).unwrap(), "last");
     assert_eq!(exclusive.exec(0, &["cat", "/data/file"]).unwrap(), "last");
@@ -66,21 +66,47 @@ fn a_target_that_is_too_small_changes_nothing() {
     assert_no_trace(&cluster);
 }
 
+#[test]
+#[ignore = "only in `make prove`"]
+fn undo_is_refused_while_the_old_claim_could_not_be_created() {
+    let name = "undo_is_refused_while_the_old_claim_could_not_be_created";
+    let Some(cluster) = Fixture::find(name) else { return };
+    let namespace = Namespace::new(&cluster, "holdfast-e2e-undo").unwrap();
+    let set = application(&cluster, &namespace, "app", Claim::SMALL, IDLE);
+    try_move(&cluster, &namespace, &format!("--to {SINGLE}")).unwrap();
+    let pod = set.ready(0).unwrap();
+
+    let old_claims = format!("{HOLDFAST}.storageclass.storage.k8s.io/persistentvolumeclaims");
+    set_quota(&cluster, &namespace, &json!({old_claims: "0"}));
+    let refusal = try_move(&cluster, &namespace, "--undo").unwrap_err();
+    assert!(refusal.contains("would refuse to create claim"), "{refusal}");
+    assert_eq!(set.ready(0).unwrap()["metadata"]["uid"], pod["metadata"]["uid"]);
+    assert_eq!(class_of(&cluster, &namespace, "data-app-0"), SINGLE);
+    // This is accepted only if the move is still at the step `Moved`.
+    try_move(&cluster, &namespace, "--finish").unwrap();
+    assert_no_trace(&cluster);
+}
+
 fn set_pod_security(cluster: &Fixture, namespace: &Namespace, level: &str) {
     let label = format!("pod-security.kubernetes.io/enforce={level}");
     cluster.kubectl(&["label", "--overwrite", "namespace", &namespace.name, &label]).unwrap();
 }
 
-/// Allows one more claim and one more pod than the two applications have, and waits until that is in effect.
-fn set_quota(cluster: &Fixture, namespace: &Namespace, storage: &str) {
-    let hard = format!("{{requests.storage: {storage}, persistentvolumeclaims: 3, pods: 3}}");
+/// Allows one more claim and one more pod than the two applications have.
+fn set_tight_quota(cluster: &Fixture, namespace: &Namespace, storage: &str) {
+    let hard = json!({"requests.storage": storage, "persistentvolumeclaims": "3", "pods": "3"});
+    set_quota(cluster, namespace, &hard);
+}
+
+/// Returns when the quota is in effect.
+fn set_quota(cluster: &Fixture, namespace: &Namespace, hard: &Value) {
     let quota = format!(
         "apiVersion: v1\nkind: ResourceQuota\nmetadata: {{name: tight}}\nspec: {{hard: {hard}}}"
     );
     namespace.apply(&quota).unwrap();
     let in_effect = poll(TIMEOUT, || {
         let quota = cluster.get(&["resourcequota", "tight", "-n", &namespace.name]).ok()?;
-        (quota["status"]["hard"]["requests.storage"] == storage).then_some(())
+        (quota["status"]["hard"] == *hard).then_some(())
     });
     in_effect.unwrap();
 }

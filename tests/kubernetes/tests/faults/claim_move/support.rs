@@ -2,13 +2,18 @@
 
 use kubernetes::fixture::{Fixture, Namespace};
 use kubernetes::stateful_set::StatefulSet;
+use kubernetes::{TIMEOUT, poll};
 use serde_json::Value;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::{Child, Command, Output, Stdio};
+use tempfile::TempDir;
 
 /// A class whose volumes are directories on [`NODE`].
 pub const LOCAL: &str = "e2e-local";
 pub const HOLDFAST: &str = "holdfast-replicated";
+pub const SINGLE: &str = "holdfast-single";
 pub const NODE: &str = "n2";
 
 /// A PersistentVolume of the class [`LOCAL`]. It is deleted with its data when this is dropped.
@@ -63,6 +68,9 @@ impl Claim {
     pub const SMALL: Self =
         Self { class: HOLDFAST, size: "64Mi", access_mode: "ReadWriteOnce", is_block: false };
 }
+
+/// The commands of an [`application`] that does nothing.
+pub const IDLE: [&str; 2] = ["true", "true"];
 
 /// Starts a StatefulSet whose pod has the claim `data-NAME-0` at `/data`. It runs `on_start` and
 /// `on_stop`, which are shell commands.
@@ -128,9 +136,51 @@ pub fn try_move(
 ) -> Result<String, String> {
     let kubectl = cluster.program().parent().unwrap();
     let output = command(cluster, kubectl, namespace, arguments).output().unwrap();
-    let text = text(&output);
+    outcome(arguments, &output)
+}
+
+fn outcome(arguments: &str, output: &Output) -> Result<String, String> {
+    let text = text(output);
     println!("$ holdfast claim move {arguments}\n{text}");
     if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+/// A directory in which `script` is called `kubectl`.
+pub fn false_kubectl(script: &str) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let kubectl = directory.path().join("kubectl");
+    fs::write(&kubectl, script).unwrap();
+    fs::set_permissions(&kubectl, Permissions::from_mode(0o755)).unwrap();
+    directory
+}
+
+/// A [`command`] that has decided on a request to Kubernetes, and has not sent it yet.
+pub struct PausedMove {
+    arguments: String,
+    child: Child,
+    lock: File,
+    _kubectl: TempDir,
+}
+
+impl PausedMove {
+    /// Returns when the command is about to run kubectl with arguments and input that match the
+    /// regular expression `request`.
+    pub fn start(cluster: &Fixture, namespace: &Namespace, arguments: &str, request: &str) -> Self {
+        let kubectl = false_kubectl(include_str!("pausing-kubectl.sh"));
+        let lock = File::create(kubectl.path().join("kubectl.lock")).unwrap();
+        lock.lock().unwrap();
+        let mut command = command(cluster, kubectl.path(), namespace, arguments);
+        command.env("KUBECTL", cluster.program()).env("PAUSE_AT", request);
+        let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        poll(TIMEOUT, || fs::metadata(kubectl.path().join("kubectl.paused")).ok()).unwrap();
+        Self { arguments: arguments.to_owned(), child, lock, _kubectl: kubectl }
+    }
+
+    /// Lets the command run to its end, as [`try_move`] does.
+    pub fn resume(self) -> Result<String, String> {
+        self.lock.unlock().unwrap();
+        outcome(&self.arguments, &self.child.wait_with_output().unwrap())
+    }
 }
 
 pub fn class_of(cluster: &Fixture, namespace: &Namespace, claim: &str) -> Value {
@@ -141,7 +191,7 @@ pub fn class_of(cluster: &Fixture, namespace: &Namespace, claim: &str) -> Value 
 pub fn assert_no_trace(cluster: &Fixture) {
     let kinds = "pv,pvc,pods,jobs,mutatingwebhookconfigurations";
     let mut traces = Vec::new();
-    kubernetes::poll(kubernetes::TIMEOUT, || {
+    poll(TIMEOUT, || {
         let all = cluster.kubectl(&["get", kinds, "--all-namespaces", "-o", "yaml"]).ok()?;
         let lines =
             all.lines().filter(|line| line.contains("holdfast-move-") || line.contains("dev/move"));

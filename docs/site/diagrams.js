@@ -14,7 +14,8 @@
   let drawn = 0;
   async function draw() {
     const isDark = DARK_THEMES.some((theme) => document.documentElement.classList.contains(theme));
-    mermaid.initialize({ startOnLoad: false, theme: isDark ? "dark" : "neutral", sequence: { mirrorActors: false } });
+    const sequence = { mirrorActors: false, diagramMarginX: 8, width: 120 };
+    mermaid.initialize({ startOnLoad: false, theme: isDark ? "dark" : "neutral", sequence });
     for (const { figure, source } of diagrams) {
       try {
         figure.innerHTML = (await mermaid.render(`diagram-${drawn++}`, source)).svg;

@@ -22,11 +22,13 @@ pub fn examples_in(markdown: &str, program: &str) -> Vec<Example> {
     let start = r"(?:^|[|;&($]| -- )(?: *(?:sudo|do|then|until|watch|[A-Z_]+=[^ ]*) )* *";
     let command = Regex::new(&format!("{start}(?:[^ ]*/)?(?:{program}) ([^|;&<>)#`]*)"));
     let command = command.expect("a pattern");
+    let word = Regex::new(r#"(?:'[^']*'|"[^"]*"|\S)+"#).expect("a pattern");
     let mut examples = Vec::new();
     let mut collect = |line: &str, in_sentence| {
         for found in command.captures_iter(line) {
-            let words = found[1].replace(['[', ']', '"', '\'', '…'], "");
-            let arguments = words.split_whitespace().map(str::to_owned).collect();
+            let words = word.find_iter(&found[1]);
+            let bare = words.map(|word| word.as_str().replace(['[', ']', '"', '\'', '…'], ""));
+            let arguments = bare.filter(|word| !word.is_empty()).collect();
             examples.push(Example { arguments, in_sentence });
         }
     };

@@ -153,8 +153,8 @@ pub const KEYS: &[Key] = &[
         default: "false",
         mutable: false,
         meaning: "Accepts raw block claims with `ReadWriteMany`, for the live migration of virtual \
-            machines. Such a volume stores the value as `holdfast.dev/migratable`. Other claims are \
-            not affected. See docs/tasks/volumes/virtual-machines.md.",
+            machines. Holdfast records this in the volume's attribute `holdfast.dev/migratable`. \
+            Other claims are not affected. See docs/tasks/volumes/virtual-machines.md.",
     },
 ];
 

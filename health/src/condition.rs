@@ -67,7 +67,8 @@ macro_rules! conditions {
 
 conditions! {
     NotStarted, Unknown, "Holdfast has not started",
-        "Kubernetes cannot create or start Holdfast's pods, or they wait for each other.",
+        "Kubernetes cannot create or start Holdfast's pods, or the pods are waiting for each \
+         other.",
         "Fix what the message names. `holdfast preflight` checks the nodes. For the settings of \
          each distribution, see docs/tasks/install/distributions.md.";
     AccessDenied, Unknown, "you may not view the cluster",
@@ -87,8 +88,8 @@ conditions! {
     OnRemovedNode, Unknown, "this node was removed from the cluster",
         "The command ran on a former member, whose id the cluster no longer accepts.",
         "Run the command on a member. To use this node again, keep its pool. On Kubernetes, run \
-         `holdfast node admit NODE` and delete its `holdfast-node` pod; otherwise start it \
-         with a new id and an empty data directory.";
+         `holdfast node admit NODE` and delete its `holdfast-node` pod. Without Kubernetes, start \
+         the node with a new id and an empty data directory.";
     SplitBrain, InDanger, "nodes were recovered separately",
         "`holdfast cluster recover` ran on two sides that could not see each other. Both keep their \
          data and serve their attached volumes, but nothing is attached, changed or failed over.",
@@ -133,24 +134,25 @@ conditions! {
          restore the affected files, or run `holdfast volume accept-loss VOLUME --force`.";
     BlocksLost, InDanger, "blocks are unreadable on every replica",
         "No in-sync replica returns these blocks with a valid checksum, so reading them fails. \
-         Rebuilds, moves and backups continue, and carry them as lost.",
-        "`holdfast why VOLUME` names the affected files of a mounted volume. Restore them, or the \
-         volume, from a backup, and delete the snapshots that are listed. Blocks of deleted files \
-         are cleared by `fstrim`. Or run `holdfast volume accept-loss VOLUME`, which overwrites the \
-         blocks with zeros.";
+         Rebuilds, moves and backups continue, and mark these blocks as lost.",
+        "`holdfast why VOLUME` names the affected files of a mounted volume. Restore those files \
+         or the whole volume from a backup, and delete the snapshots that are listed. Blocks of \
+         deleted files are cleared by `fstrim`. Or run `holdfast volume accept-loss VOLUME`, which \
+         overwrites the blocks with zeros.";
     ReplicasDiffer, InDanger, "in-sync replicas differ",
-        "A scrub found different data on two replicas, and no checksum says which are right. This \
-         is reported until `holdfast volume scrub` finds them equal in a later attachment.",
+        "A scrub found different data on two replicas, and no checksum says which replica is \
+         right. This is reported until the volume is attached again and `holdfast volume scrub` \
+         finds the replicas equal.",
         "Back up the data, then report this and attach an archive from `holdfast support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
         "The volume's node was fenced, its Holdfast daemons died, or it was cut off from the \
-         replicas and the leader until the I/O timeout. A volume also fails if disk errors have \
-         cost all replicas their unflushed writes.",
+         replicas and the leader until the I/O timeout. A volume also fails if all replicas have \
+         lost their unflushed writes to disk errors.",
         "Delete the pod if the failover controller does not. Without Kubernetes, detach the \
          volume and attach it again.";
     DeviceLost, InDanger, "a device fails all I/O since its replicator restarted",
-        "The new replicator could not continue the device, for example because a disk had failed with \
-         unflushed writes. All flushed data are intact.",
+        "The new replicator could not take over the device, for example because a disk had failed \
+         with unflushed writes. All flushed data are intact.",
         "Delete the pod if the failover controller does not. Without Kubernetes, stop what uses the old \
          device, and run `holdfast volume attach VOLUME --on NODE`.";
     ReplicasNotResponding, InDanger, "I/O is paused",
@@ -215,8 +217,8 @@ conditions! {
          was overwritten, `replicator pool show` on NODE lists what is left of its pool.";
     PoolNotConfigured, Degraded, "a pool with replicas is gone",
         "The pool was taken out of the node's configuration, and is no longer at its last path.",
-        "Wait until its replicas are rebuilt. If one was the last, connect the disk and run \
-         `holdfast pool add NODE PATH`.";
+        "Wait until its replicas are rebuilt. If it held the last replica of a volume, connect the \
+         disk and run `holdfast pool add NODE PATH`.";
     DiskRefused, Degraded, "a configured disk is not used",
         "The disk is named twice, is in use, missing or blank, or holds other data. Nothing was \
          written to it.",
@@ -241,16 +243,18 @@ conditions! {
     NodeDuplicated, Degraded, "a copy of a node is running beside it",
         "A machine was cloned, or restored while the original was running. The replicator that \
          started later is refused, but could take the node's place if both restart.",
-        "Stop the refused replicator permanently, and erase its data directory and pools. If it is \
-         the one with the newer data, stop the other one instead, and then restart it.";
+        "Stop the refused replicator permanently, and erase its data directory and pools. But if \
+         it has the newer data, stop the other replicator instead, and then restart the refused \
+         one.";
     NodeDown, Degraded, "a node is down",
         "Its heartbeats have stopped. The machine, its replicator or its network is down or hung. After \
          5 minutes its replicas are rebuilt on other nodes.",
         "Start NODE or its replicator, repair its network, or put its disk into a new node. If the node \
          and its disk are gone permanently, run `holdfast node remove NODE --force`.";
     PodsNotMoved, Degraded, "a node is down and its pods were not moved",
-        "Another node could serve the volumes of these pods. Either the failover controller does \
-         not work, or a pod is pinned, has no controller or waits for its failover delay.",
+        "Another node could serve the volumes of these pods. A pod may be pinned to its node, \
+         belong to no workload, or wait for its failover delay. Otherwise Holdfast's failover \
+         controller does not work.",
         "If this lasts for more than a few seconds, run `holdfast why` with the claim, and read the \
          log of the container `controller` in the `holdfast-controller` pods.";
     NodeRejoining, Degraded, "a node is rejoining",
@@ -270,9 +274,9 @@ conditions! {
         "Fix what the message names. `holdfast preflight` checks the nodes.";
     PodsRefused, Degraded, "Kubernetes refuses Holdfast's guard or mover pods",
         "An admission policy, a webhook or a quota refuses them, or a part of the chart was deleted. \
-         Without guards a drain does not wait, and without movers no backup or restore runs.",
-        "Fix what the message names, or apply the chart again. Until the guards are back, drain a node \
-         only while nothing else is reported here.";
+         Guard pods make a drain wait, and mover pods run backups and restores.",
+        "Fix what the message names, or apply the chart again. Until the guards are back, drain a \
+         node only while `holdfast status` reports nothing else.";
     DeploymentDown, Degraded, "no pod of one of Holdfast's Deployments is ready",
         "Without `holdfast-controller`, no volume is created and no pod fails over. Without \
          `holdfast-ca`, no certificate is renewed. Without `holdfast-web`, drains do not wait.",
@@ -312,7 +316,8 @@ conditions! {
         "The device under its mount has failed or is gone. Only a new pod gets a new device.",
         "Delete the pod if the failover controller does not.";
     DeviceSuperseded, Degraded, "a device is left from an attachment that has ended",
-        "The cluster has detached the volume without its node, for example in a recovery.",
+        "The cluster has detached the volume while its node was unreachable, for example in a \
+         recovery.",
         "Delete the pod. Without Kubernetes, stop what uses the device, and run `holdfast volume detach \
          VOLUME --on NODE`. Then attach it again.";
     NoPersistentVolume, Degraded, "a volume has no usable PersistentVolume",
@@ -327,11 +332,11 @@ conditions! {
         "Delete volumes or snapshots, add a node, or repair the path. The rebuild then starts by \
          itself.";
     JobStalled, Degraded, "a job makes no progress",
-        "A rebuild, move, drain, merge, restore, schedule or other background job has got no further \
-         for a minute, or keeps starting over.",
+        "A rebuild, move, drain, merge, restore, schedule or other background job has made no \
+         progress for a minute, or keeps starting over.",
         "Fix what its last error names; the job then continues by itself. A replica that cannot be \
-         resynced for 5 minutes is replaced if another pool can take it. Without an error, see \
-         `holdfast events`, and for a backup `kubectl get backupschedules`.";
+         resynced for 5 minutes is replaced if another pool can take it. If there is no error, see \
+         `holdfast events`. For a backup, see `kubectl get backupschedules`.";
     TooFewNodes, Degraded, "too few replicas in sync, and no node for another",
         "Each replica needs its own node that is up, has a working pool, and is in the volume's \
          allowed topology.",
@@ -341,18 +346,19 @@ conditions! {
     UnderReplicated, Degraded, "too few replicas in sync",
         "A replica has failed, is being rebuilt, or is on a node that is down.",
         "Wait for the rebuild. A replica that stays away for 5 minutes is rebuilt on another node \
-         with enough free space. Clones wait until one of them, or their source, has been rebuilt.";
+         with enough free space. Clones of one source wait until the source or one clone has been \
+         rebuilt.";
     LossSuspected, Degraded, "blocks may be lost, and are being checked",
         "The volume may share blocks that its source or one of its clones has lost, or a rebuild \
          could not read a block.",
         "Wait. The check needs all in-sync replicas, and also runs if the volume is detached.";
     BlocksUnverified, Degraded, "recently written blocks have no trusted checksum yet",
-        "All in-sync replicas have crashed. Until they have been read and compared, bit rot in these \
-         blocks would go unnoticed.",
+        "All in-sync replicas have crashed. Bit rot in the recently written blocks would go \
+         unnoticed until the replicas have been compared.",
         "Wait. The replicas are being compared, also if the volume is detached.";
     FilesystemNearlyFull, Degraded, "the filesystem below a pool or a Raft log is nearly full",
         "Other files have taken the space. The Raft log continues on its reserve and an allocated \
-         pool file is not affected, but a sparse one soon cannot grow.",
+         pool file is not affected, but a sparse pool file will soon be unable to grow.",
         "Free up space on that filesystem on NODE, for example logs or unused container images. \
          Do not delete Holdfast's files.";
     ImportInterrupted, Degraded, "an import or restore did not finish",
@@ -390,8 +396,8 @@ conditions! {
         "If one more voter goes down, Raft loses its quorum and failover stops working.",
         "Do not restart or upgrade any node until the missing ones are back.";
     TwoVoters, Degraded, "the cluster has exactly two voters",
-        "A quorum of two voters needs both of them. Within seconds the leader takes the vote from \
-         one node, and that node may then fail safely.",
+        "A quorum of two voters needs both of them. Within seconds the leader makes one of them a \
+         non-voter. That node may then fail safely.",
         "Wait, or add a third node so that any one may fail.";
     MoveIncomplete, Degraded, "the move of a claim is not complete",
         "`holdfast claim move` is running, or was interrupted. Nothing else continues a move.",
@@ -399,12 +405,12 @@ conditions! {
          machine, or add `--undo`.";
     ClaimStuck, Degraded, "a claim is not provisioned, expanded or modified",
         "One of the causes under \"Claims\" in docs/reference/errors.md.",
-        "Run `holdfast why` with the claim. Its owner can write the Events that are quoted, so check \
-         them before a drastic step.";
+        "Run `holdfast why` with the claim. The answer quotes Events, which users of the \
+         namespace can forge. Verify them before a drastic step.";
     PodStuck, Degraded, "a pod cannot mount its volumes",
         "One of the causes under \"Pods\" in docs/reference/errors.md.",
-        "Run `holdfast why` with the pod. Its owner can write the Events that are quoted, so check \
-         them before a drastic step.";
+        "Run `holdfast why` with the pod. The answer quotes Events, which users of the namespace \
+         can forge. Verify them before a drastic step.";
 }
 
 impl Condition {

@@ -154,7 +154,7 @@ const PODS: &[Cause] = &[
         "`df` shows less space than the claim has, or applications cannot write",
         "Volumes are thin-provisioned, and the pool of one replica is full or nearly full. The \
          filesystem offers only the space that the pools can still provide.",
-        "Free up space on that node; `holdfast status` names what takes it, and what to do. \
+        "Free up space on that node; `holdfast status` shows what uses the space, and what to do. \
          Applications can write again within seconds, without a restart.",
     )
     .codes(&[ErrorCode::PoolFull, ErrorCode::PoolNearlyFull]),
@@ -162,8 +162,9 @@ const PODS: &[Cause] = &[
         "an application hangs while writing",
         "A raw block volume, or a filesystem that the driver did not mount, needs space in a full \
          pool. Its writes wait for up to `io_timeout_seconds` (300 by default).",
-        "Free up space on that node now. After that the volume fails and unsynced writes are \
-         lost. `holdfast volume detach VOLUME --force` ends the wait at once, with the same loss.",
+        "Free up space on that node now. When the timeout expires, the volume fails and unsynced \
+         writes are lost. `holdfast volume detach VOLUME --force` ends the wait at once, with the \
+         same loss.",
     )
     .codes(&[ErrorCode::OutOfSpace]),
     Cause::new(
@@ -353,8 +354,8 @@ const NODES: &[Cause] = &[
         "the `join` container refuses to format the pool",
         "The device contains data.",
         "Choose another device. If its contents may be destroyed, run `wipefs --all DEVICE && dd \
-         if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`. A Holdfast pool survives that: see \
-         `replicator pool show` and `replicator pool wipe`.",
+         if=/dev/zero of=DEVICE bs=1M count=1 conv=fsync`. That command does not erase a Holdfast \
+         pool: see `replicator pool show` and `replicator pool wipe`.",
     )
     .codes(&[ErrorCode::DeviceNotBlank]),
     Cause::new(
@@ -384,8 +385,8 @@ const NODES: &[Cause] = &[
         "a replicator does not start, or exits soon after starting, because of its pool",
         "The device is not the pool that holds this node's replicas. A disk was swapped or has \
          failed.",
-        "Swap the disks back; the message names the node that this one belongs to. If the original \
-         is gone, put in a blank disk and run `holdfast node replace-disk NODE`.",
+        "Swap the disks back; the message names the node that this disk belongs to. If the \
+         original is gone, put in a blank disk and run `holdfast node replace-disk NODE`.",
     )
     .codes(&[ErrorCode::PoolMismatch]),
     Cause::new(
@@ -399,8 +400,8 @@ const NODES: &[Cause] = &[
     .codes(&[ErrorCode::RaftLogOutOfSpace]),
     Cause::new(
         "a replicator restarted, with a `DaemonCrashed` event",
-        "The replicator panicked, which the event then says, or one of its threads was hung for \
-         10 s. It also restarts if a thread waits for the disk of the data directory until the \
+        "The replicator panicked (the event says so), or one of its threads was hung for 10 s. The \
+         replicator also restarts if a thread waits for the disk of the data directory until the \
          I/O timeout. In that case a `ThreadStalled` event comes first.",
         "Report a panic as a bug. Otherwise no action is needed the first time. If the disk causes it repeatedly, replace the disk \
          or the node.",
@@ -411,7 +412,7 @@ const NODES: &[Cause] = &[
         "The node still has replicas or attached volumes. Replicas on a node that is down remain \
          until another node can take them.",
         "Run `holdfast node drain NODE`, or for a node that is down `holdfast node remove NODE \
-         --force`. If no node can take a replica, add one, or lower the replica count with \
+         --force`. If no node can take a replica, add a node, or lower the replica count with \
          `holdfast volume modify VOLUME --repl 1`.",
     )
     .codes(&[ErrorCode::NodeInUse]),
@@ -531,7 +532,8 @@ pub const NO_CONSUMER: Cause = Cause::new(
 );
 pub const AWAITS_RESTORE: Cause = Cause::new(
     "a claim with a BackupSource stays `Pending`",
-    "The claim is being restored, or its target has not said yet whether the claim has a backup.",
+    "The claim is being restored, or Holdfast does not know yet whether the BackupTarget has a \
+     backup of it.",
     "Wait, or fix what the message names; the restore then continues by itself. Do not remove the \
      claim's `dataSourceRef`, or it starts empty although it may have a backup.",
 );
@@ -556,8 +558,8 @@ pub const ATTACHED_ELSEWHERE: Cause = Cause::new(
     "a pod stays in `ContainerCreating`",
     "A volume can be attached to only one node at a time, and it is attached to another node that \
      is up.",
-    "Delete the pod that uses the volume on the other node (again, if its replacement got there \
-     first), or run both pods on that node.",
+    "Delete the pod that uses the volume on the other node. If its replacement takes the volume \
+     first, delete that pod too. Or run both pods on that node.",
 )
 .codes(&[ErrorCode::AttachedElsewhere]);
 pub const FENCING: Cause = Cause::new(

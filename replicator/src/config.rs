@@ -110,9 +110,9 @@ pub struct Settings {
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
     /// Several pools, instead of or in addition to --pool. The first pool uses the port of
-    /// --data-address, and the ports of the other pools start 30 above that port. In the file, each
-    /// pool is a table `[[pools]]` with a `path`. It may also have a `priority_io`, and a `mode` of
-    /// `cordoned` or `draining`
+    /// --data-address, such as 7421. The others use the ports from 30 higher: 7451, 7452 and so on.
+    /// In the file, each pool is a table `[[pools]]` with a `path`. It may also have a `priority_io`,
+    /// and a `mode` of `cordoned` or `draining`
     #[arg(long, value_name = "PATH[=CLASS]", value_delimiter = ',')]
     pub pools: Option<Vec<PoolSetting>>,
     /// The initial Raft voters, including this node, such as `1=10.0.0.1:7420,2=10.0.0.2:7420`. Use
@@ -173,7 +173,8 @@ pub struct Settings {
     #[arg(long, value_name = "PATH")]
     pub fd_store: Option<PathBuf>,
     /// Unix socket of an fd store that runs as a separate service (`fd-store --socket`). The daemon
-    /// then starts none, and devices survive even if all of the daemon's processes are killed
+    /// then starts no fd store of its own. Devices survive even if all of the daemon's processes are
+    /// killed
     #[arg(long, value_name = "PATH")]
     pub fd_store_socket: Option<PathBuf>,
     /// How long kernel devices wait for the daemon to restart before their I/O fails, 1 to 3600
@@ -193,8 +194,8 @@ pub struct Settings {
     /// to 365 [default: 7]
     #[arg(long, value_name = "DAYS")]
     pub scrub_days: Option<u64>,
-    /// Each pool's I/O buffers in MiB, 16 to 4096. One volume can have a quarter of it in flight
-    /// [default: 96]
+    /// Each pool's I/O buffers in MiB, 16 to 4096. One volume can use up to a quarter of them at a
+    /// time [default: 96]
     #[arg(long, value_name = "MIB")]
     pub buffer_mib: Option<u64>,
     /// Ignored. Accepted so that configurations of 0.4.0 still start

@@ -18,8 +18,8 @@ const CLUSTER_ID: &str = "^(unknown|[-0-9a-f]{8,36})$";
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
 #[kube(
     doc = "Restores a new claim from a backup of the same namespace. The claim names this object in \
-    its `dataSourceRef`. If there is no backup, the claim starts empty. It never starts empty if this \
-    object names another claim, a backup or a cluster."
+    its `dataSourceRef`. If there is no backup, the claim starts empty. But if this object names \
+    another claim, a backup or a cluster, the new claim never starts empty."
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {

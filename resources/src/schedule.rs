@@ -41,7 +41,8 @@ pub struct BackupScheduleSpec {
     #[serde(flatten)]
     pub common: ScheduleSpec,
     /// The name of the BackupTarget that stores the backups. A schedule never backs up the claim that
-    /// stores its own backups. A schedule without a selector also skips the claims of all other targets.
+    /// stores its own backups. A schedule without a selector also skips the claims in which other
+    /// targets store their backups.
     #[schemars(pattern(NAME))]
     pub target: String,
     /// The most bytes that are read per second for each group of claims, such as `20Mi`. The unit is

@@ -10,8 +10,8 @@ pub struct ChoiceOptions {
     /// Ignore the backups after this time, such as 2026-12-24T18:00:00Z, and those with a wrong date.
     #[arg(long, value_name = "TIME")]
     pub before: Option<jiff::Timestamp>,
-    /// Consider only the backups of this cluster, as `backup list` shows it [default: this cluster's, or
-    /// else its predecessor's].
+    /// Consider only the backups of the cluster with this id, as `backup list` shows it. The default is
+    /// the cluster that you are connected to. If that has no backups, it is the cluster that it replaced.
     #[arg(long, value_name = "ID")]
     pub cluster: Option<String>,
 }

@@ -45,11 +45,11 @@ pub struct UploadArguments {
 struct Common {
     #[command(flatten)]
     repository: RepositoryOptions,
-    /// Read all data of the volumes, and all data in the target. Without this option, that reading is
-    /// spread over a month.
+    /// Verify everything now: read all data of the volumes, and all data in the target. Without this
+    /// option, each backup verifies a part, so that everything is read within a month.
     #[arg(long)]
     full: bool,
-    /// Create a repository if there is none, even if the target has had one.
+    /// Start a new repository in a target whose earlier repository is gone.
     #[arg(long)]
     init: bool,
     /// Read at most this much per second, such as 20Mi [default: no limit].

@@ -89,7 +89,7 @@ pub struct CheckArguments {
     /// damaged objects.
     ///
     /// Schedules and `create` do this in each run, so that everything is read within a month. The next
-    /// backups store damaged data again. This option deletes nothing.
+    /// backups upload intact copies of any damaged data. This option deletes nothing.
     #[arg(long, group = "mode")]
     due: bool,
 }
@@ -182,7 +182,7 @@ pub struct PruneArguments {
     /// Keep this many backups of each volume. Without a --keep option, all are kept.
     #[arg(long, value_name = "COUNT")]
     keep_last: Option<NonZeroUsize>,
-    /// Keep the backups that are at most this much older than the volume's newest, such as 30d.
+    /// Keep the backups of this period, such as 30d. The period ends at each volume's newest backup.
     #[arg(long, value_name = "AGE", value_parser = parse_age)]
     keep_within: Option<Duration>,
     /// Apply the rule to the backups of this schedule [default: the manual backups].

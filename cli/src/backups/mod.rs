@@ -22,8 +22,8 @@ pub enum BackupCommand {
     /// The snapshots of all volumes are taken at one moment. They stay in the cluster, so that the next
     /// backup reads only what has changed. The first backup creates the repository.
     ///
-    /// With a BackupTarget, the cluster runs the schedules that select the claims. If you name no claim,
-    /// it runs all schedules of that target.
+    /// With a BackupTarget, the command starts each schedule that covers a claim that you name. If you
+    /// name no claim, it starts all schedules of that target.
     Create(create::CreateArguments),
     /// Create volumes from backups, and on Kubernetes their claims.
     ///

@@ -12,8 +12,9 @@ use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct RepositoryOptions {
-    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS. Without --key-file,
-    /// `list`, `create` and `restore` take the name of a BackupTarget [default: the only one].
+    /// A directory, s3:https://HOST/BUCKET[/PREFIX], or s3://BUCKET[/PREFIX] on AWS. If you omit
+    /// --key-file, this is the name of a BackupTarget instead. That works for `list`, `create` and
+    /// `restore`. You need not name the BackupTarget if the cluster has only one.
     #[arg(long, value_name = "TARGET", env = "HOLDFAST_BACKUP_TARGET")]
     target: Option<String>,
     /// File with the key that encrypts the backups, as text. Keep a copy outside the cluster.

@@ -51,9 +51,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 pub enum ClaimCommand {
     /// Move claims to another StorageClass, of any driver, under the same names.
     ///
-    /// The data are copied while the application runs. Its pods are then stopped for the rest, and start
-    /// on the new volume. The old volume is kept until --finish. If the command is interrupted, run it
-    /// again, on any machine.
+    /// The data are copied while the application runs. Its pods are then stopped while the
+    /// remaining data are copied, and start again on the new volume. The old volume is kept until
+    /// --finish. If the command is interrupted, run it again, on any machine.
     Move(Box<MoveArguments>),
     /// List the moves that have been neither finished nor undone.
     Status,

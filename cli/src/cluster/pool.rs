@@ -30,7 +30,7 @@ pub enum PoolCommand {
     },
     /// Add a disk, partition or file to a running node.
     ///
-    /// A blank device is formatted, and a former pool of this cluster is taken up with its data. A
+    /// A blank device is formatted, and a former pool of this cluster is added with its data. A
     /// device that is in use or holds anything else is refused and left unchanged. The cluster
     /// remembers the pool, so the node's configuration need not name it.
     Add {
@@ -48,7 +48,7 @@ pub enum PoolCommand {
     Uncordon(Choice),
     /// Move all replicas out of a pool, and keep new ones out.
     ///
-    /// Each replica is rebuilt before it is removed, on the same node if it can be. Volumes stay in
+    /// Each replica is rebuilt before it is removed, on the same node if possible. Volumes stay in
     /// use. The replicas of a dead disk are rebuilt at once. The drain continues without this command.
     Drain {
         #[command(flatten)]

@@ -24,9 +24,9 @@ pub fn write(text: &mut Text, report: &Report) {
             series.insert(labels(report, effect, effect.health).and("caused_by", &cause));
         }
     }
-    let help = "1 for each finding of `holdfast status`. Only a consequence has `caused_by`, which is \
-        the condition of its root cause. The `health` of a root cause includes its consequences. \
-        `node` and `pool` are set only where they apply.";
+    let help = "1 for each finding of `holdfast status`. If a finding is the consequence of \
+        another, `caused_by` is the condition of the root cause. The `health` of a root cause \
+        includes its consequences. `node` and `pool` are set only where they apply.";
     text.family("finding", "gauge", help);
     for labels in series {
         text.sample("finding", &labels, 1);

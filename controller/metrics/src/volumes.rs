@@ -75,8 +75,8 @@ pub fn write_lost(text: &mut Text, volumes: &[(Labels, &Volume)], deleted: &[Vol
         }
     }
     let help = "Bytes of the volume and its snapshots that no replica can read, as a lower bound. The \
-        value falls when the blocks are rewritten or discarded, or when their loss is accepted. Only \
-        a deleted volume whose snapshots have lost blocks has `deleted_volume_id`.";
+        value falls when the blocks are rewritten or discarded, or when their loss is accepted. \
+        `deleted_volume_id` is set only for a deleted volume whose snapshots have lost blocks.";
     text.each("volume_lost_bytes", help, &rows, |volume| {
         let listed: f64 = volume.lost.iter().map(|run| f64::from(run.blocks)).sum();
         listed.max(u8::from(volume.lost_unlisted).into()) * BLOCK

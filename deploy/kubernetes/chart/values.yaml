@@ -2,7 +2,7 @@
 # values.schema.json refuses any other key.
 
 image:
-  # The image that contains all Holdfast programs, without its tag. The chart of a release names the image of that release instead.
+  # The image that contains all Holdfast programs, without its tag. In a released chart, the default is the image of that release.
   repository: localhost/holdfast
   # The tag of the image. If it is empty, the chart's `appVersion` is used.
   tag: ""
@@ -180,8 +180,8 @@ timeoutSeconds:
   io: 300
 
 replicator:
-  # The memory for the I/O buffers of each pool, in MiB. One volume can have a quarter of it in flight. If you raise this value, raise
-  # the memory request in `resources.replicator` too.
+  # The memory for the I/O buffers of each pool, in MiB. One volume can use up to a quarter of this memory at a time. If you raise this
+  # value, raise the memory request in `resources.replicator` too.
   bufferMiB: 96
   # Further flags of the replicator, such as `[--scrub-days=14]`. See docs/reference/replicator.md.
   extraArgs: []
@@ -225,11 +225,12 @@ controller:
 
 ca:
   # The nodes for the two `holdfast-ca` pods. If you set this selector, it replaces the other node selectors for these pods.
-  # Root on their nodes can obtain the CA's key, so choose nodes without tenants' pods. The CA needs no replicator on its node.
+  # The root user of these nodes can obtain the CA's key, so choose nodes without tenants' pods. The CA needs no replicator on its node.
   nodeSelector: {}
 
 # The `requests` and `limits` of each container. If you set no `limits.memory`, the chart sets a memory limit far above the container's
-# needs. For the replicator and csi-node, the chart derives that limit from `pools`. Only the mover gets no such limit.
+# needs. For the replicator and csi-node, the chart derives that limit from `pools`. Only the mover, which runs backups and restores, gets
+# no such limit.
 resources:
   # The resources of the replicator, and of the init container that reads the pools.
   #

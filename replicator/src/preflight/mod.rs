@@ -32,7 +32,8 @@ pub struct Options {
     /// Type of block device to check
     #[arg(long, default_value = "auto", value_parser = ["auto", "fuse-loop", "kernel-nbd", "ublk"])]
     frontend: String,
-    /// UID of the pod that runs this command, with hostPID. Directories are then those of its node
+    /// UID of the pod that runs this command, with hostPID. The directories are then checked on the
+    /// pod's node
     #[arg(long, env = "POD_UID", value_name = "UID")]
     pod_uid: Option<String>,
     /// Kubelet's root directory, which is checked only in a pod

@@ -13,8 +13,8 @@ const CLI_PREFACE: &str = "\
     through your kubeconfig. See docs/tasks/operate/connect.md.";
 
 const REPLICATOR_ON_KUBERNETES: &str = "\
-    If a setting below names a chart value, set that value. See docs/reference/chart-values.md. The \
-    replicator does not start if you pass the flag of such a setting a second time.\n\n\
+    If a setting below names a chart value, set that value. See docs/reference/chart-values.md. Do not \
+    pass the flag as well: the chart passes it, and a repeated flag stops the replicator from starting.\n\n\
     Holdfast sets the identity, addresses, paths, peers, pools and zone of each node by itself. Do not \
     pass their flags. Do not edit the configuration file on a node either, because Holdfast \
     regenerates that file at every start.\n\n\

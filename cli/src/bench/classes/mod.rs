@@ -74,7 +74,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct ClassOptions {
     #[command(flatten)]
     selection: selection::SelectionOptions,
-    /// Use shorter turns and less data: about 3 minutes for each class instead of 10.
+    /// Use shorter measurements and less data: about 3 minutes for each class instead of 10.
     #[arg(long)]
     quick: bool,
     /// Namespace for the claims and pods [default: that of the kubeconfig's context].
@@ -85,7 +85,7 @@ pub struct ClassOptions {
     seconds: Option<u64>,
     /// Memory of each pod [default: 1Gi, or 256Mi with --quick].
     ///
-    /// The large tables take twice this size, and each claim eight times.
+    /// The large tables take twice this size, and each claim takes eight times this size.
     #[arg(long, value_name = "SIZE", value_parser = parse_memory)]
     memory: Option<u64>,
     /// Directory for the report as Markdown, JSON and HTML.

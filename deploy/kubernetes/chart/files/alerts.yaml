@@ -23,7 +23,7 @@ groups:
       description: >-
         {{ with printf "holdfast:root_cause{condition=%q,node=%q,pool=%q}" $labels.condition $labels.node $labels.pool | query -}}
         {{ . | first | label "next" }} {{ end }}`holdfast status` shows the evidence and the claims.
-  # A root cause degrades the cluster. This alert does not fire for a cause for which `HoldfastInDanger` fires.
+  # A root cause degrades the cluster. This alert does not fire if `HoldfastInDanger` fires for the same cause.
   - alert: HoldfastDegraded
     # It matches any health, so that a cause whose harm comes and goes does not keep starting over.
     expr: |
@@ -32,7 +32,7 @@ groups:
     for: 5m
     labels: {severity: warning}
     annotations: *finding
-  # A claim or a pod is stuck for a reason of its own. A tenant can cause this alert.
+  # A claim or a pod is stuck, and no other finding is the cause. A tenant can cause this alert.
   - alert: HoldfastWorkloadStuck
     expr: max by (condition, symptom) (holdfast:root_cause{condition=~"ClaimStuck|PodStuck"})
     for: 10m
@@ -46,7 +46,7 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: Node {{ $labels.node }} is down, and its pods were not moved.
-      description: Run `holdfast status` to see their claims, and `holdfast why` with one of them.
+      description: Run `holdfast status` to see the pods' claims. Then run `holdfast why` with one of the claims.
   # A volume is in danger. The alert has the claim's labels, so you can route it to the claim's owner by `namespace`.
   - alert: HoldfastVolumeInDanger
     expr: max by (volume, namespace, persistentvolumeclaim) (holdfast_volume_finding{health="in danger"})
@@ -119,7 +119,8 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: No holdfast-web pod can list Kubernetes' objects.
-      description: Findings about pods, claims and backup targets raise no alert, and no finding becomes an Event. Read the pods' logs.
+      description: Findings about pods, claims and backup targets raise no alert, and no finding becomes an Event.
+        Read the logs of the holdfast-web pods.
   # Prometheus scrapes no exporter.
   - alert: HoldfastMetricsAbsent
     expr: absent(holdfast_health)

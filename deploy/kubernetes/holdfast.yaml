@@ -484,7 +484,8 @@ spec:
               target:
                 description: The name of the BackupTarget that stores the backups. A
                   schedule never backs up the claim that stores its own backups. A schedule
-                  without a selector also skips the claims of all other targets.
+                  without a selector also skips the claims in which other targets store
+                  their backups.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               timeZone:
@@ -680,8 +681,8 @@ spec:
       openAPIV3Schema:
         description: Restores a new claim from a backup of the same namespace. The claim
           names this object in its `dataSourceRef`. If there is no backup, the claim
-          starts empty. It never starts empty if this object names another claim, a
-          backup or a cluster.
+          starts empty. But if this object names another claim, a backup or a cluster,
+          the new claim never starts empty.
         properties:
           spec:
             properties:

@@ -150,7 +150,8 @@ enum NodeCommands {
     Manage(cluster::NodeCommand),
     /// Let a removed Kubernetes node join again, under a new id.
     ///
-    /// The admission works once, and may be given before the node is back. It also ends a revocation.
+    /// This lets the node join once. You can run it before the node is back. If the node was
+    /// revoked, this also ends the revocation.
     Admit {
         /// Name of the node in Kubernetes.
         node: String,

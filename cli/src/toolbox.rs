@@ -21,7 +21,7 @@ pub struct ToolboxOptions {
     /// toolbox of this release.
     #[arg(long, value_name = "NAME:TAG")]
     image: Option<String>,
-    /// Secret with which the image is pulled, in the namespace of the pods.
+    /// Image pull Secret, in the namespace of the pods.
     #[arg(long, value_name = "NAME")]
     pull_secret: Option<String>,
 }

@@ -109,9 +109,9 @@ pub const KEYS: &[Key] = &[
         default: "1",
         mutable: false,
         meaning: "Writes reach all replicas within this many seconds, even if the application does \
-            not sync them. With `0`, Holdfast leaves this to Linux's writeback, which takes half a \
-            minute or more. The volume stores the value as `holdfast.dev/sync-seconds`. It cannot be \
-            changed later.",
+            not sync them. With `0`, unsynced writes wait until Linux writes them back by itself, \
+            which takes half a minute or more. The volume stores the value as \
+            `holdfast.dev/sync-seconds`. It cannot be changed later.",
     },
     Key {
         name: ENCRYPTED,

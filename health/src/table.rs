@@ -132,9 +132,9 @@ const PODS: &[Cause] = &[
         "The API server cannot reach the placement webhook on port 7430 of the \
          `holdfast-web` pods, or the old pod's node is cordoned.",
         "Allow that port in your firewall or network policy, and check that the \
-         MutatingWebhookConfiguration `holdfast-placement` has a `caBundle`; or uncordon the \
-         node. The pod is then recreated next to the old one within 10 s. Deleting the old pod \
-         also works.",
+         MutatingWebhookConfiguration `holdfast-placement` has a `caBundle`. If the node is \
+         cordoned, uncordon it. The pod is then recreated next to the old one within 10 s. \
+         Deleting the old pod also works.",
     ),
     FOLLOWS_VOLUME,
     FAILOVER_HELD,
@@ -257,8 +257,8 @@ const PODS: &[Cause] = &[
     .codes(&[ErrorCode::VolumeMigrating]),
     Cause::new(
         "a live migration is refused",
-        "The node that the virtual machine is to move to cannot reach the data port of a replica. \
-         The virtual machine stays where it is.",
+        "The migration's target node cannot reach the data port of a replica. The virtual machine \
+         stays where it is.",
         "Repair the data path that `holdfast status` names, or migrate to another node.",
     )
     .codes(&[ErrorCode::DataPathBroken]),
@@ -300,7 +300,8 @@ const SNAPSHOTS: &[Cause] = &[
     .codes(&[ErrorCode::NoReplicaAvailable]),
     Cause::new(
         "a snapshot or its volume cannot be deleted",
-        "The snapshot is still being taken, or a volume is being created from it or reverted.",
+        "The snapshot is still being taken. Or a volume is being created from it, or is being \
+         reverted.",
         "Wait until that has finished, then retry.",
     )
     .codes(&[ErrorCode::SnapshotBusy]),
@@ -339,13 +340,13 @@ const NODES: &[Cause] = &[
         "the `join` container cannot allocate the pool file",
         "A pool file takes all of its space at once. Its filesystem has too little free space, or \
          cannot allocate space in advance.",
-        "Free up space on NODE, or set a smaller `size`, a `device` or no pool in the chart value \
-         `pools`. The message gives the size that fits.",
+        "Free up space on NODE, or change the chart value `pools`: set a smaller `size`, use a \
+         `device`, or give the node no pool. The message gives the size that fits.",
     )
     .codes(&[ErrorCode::PoolFileNotAllocated]),
     Cause::new(
         "a node has a `FilesystemNearlyFull` event",
-        "The filesystem below its Raft log or below its sparse pool file was running out of space.",
+        "The filesystem that holds its Raft log or its sparse pool file was running out of space.",
         "If `holdfast status` still reports it, free up space on that filesystem on NODE. Do not \
          delete Holdfast's own files.",
     )
@@ -368,15 +369,15 @@ const NODES: &[Cause] = &[
     Cause::new(
         "a returning node cannot join",
         "The node was removed from the cluster, and has come back with its old data.",
-        "Keep its pool. On Kubernetes, run `holdfast node admit NODE` and delete its `holdfast-node` \
-         pod; otherwise start it with a new id and an empty data directory. \
-         `holdfast orphan list` then shows its old replicas.",
+        "Keep its pool. On Kubernetes, run `holdfast node admit NODE` and delete its \
+         `holdfast-node` pod. Without Kubernetes, start the node with a new id and an empty data \
+         directory. `holdfast orphan list` then shows its old replicas.",
     )
     .codes(&[ErrorCode::NodeRemoved]),
     Cause::new(
         "the `join` container rejects the node's pool or data directory",
-        "They belong to another cluster than ConfigMap `holdfast-registry`. Either the disk is the \
-         wrong one, or nodes with blank disks formed a new cluster before this node came back.",
+        "They do not belong to the cluster in ConfigMap `holdfast-registry`. Either the disk is \
+         the wrong one, or nodes with blank disks formed a new cluster before this node came back.",
         "Check the node's entry in the chart value `pools`. To return to the pool's cluster, \
          see docs/tasks/recover/rebuilt-kubernetes.md.",
     )
@@ -411,7 +412,7 @@ const NODES: &[Cause] = &[
         "`holdfast node remove` is refused",
         "The node still has replicas or attached volumes. Replicas on a node that is down remain \
          until another node can take them.",
-        "Run `holdfast node drain NODE`, or for a node that is down `holdfast node remove NODE \
+        "Run `holdfast node drain NODE`. If the node is down, run `holdfast node remove NODE \
          --force`. If no node can take a replica, add a node, or lower the replica count with \
          `holdfast volume modify VOLUME --repl 1`.",
     )
@@ -464,7 +465,7 @@ const REQUESTS: &[Cause] = &[
     Cause::new(
         "a request is denied",
         "The caller's role does not permit this request. A node's certificate and its Unix socket \
-         grant no administration.",
+         do not grant administrator rights.",
         "On Kubernetes, run `holdfast` on your own machine as a user with the role \
          `holdfast-administrator` (see docs/tasks/security/grant-access.md). Elsewhere, pass an \
          administrator's `--credentials`.",
@@ -497,8 +498,9 @@ pub const TOO_FEW_NODES: Cause = Cause::new(
     "a claim stays `Pending`, or a replica cannot be moved",
     "Each replica needs its own node that is up, has a pool, is in the volume's allowed \
      topology, and has no other volume of the same exclusive `group`.",
-    "Bring a node back or add one. Alternatively, ask for fewer replicas or allow more nodes: for a \
-     pending claim in its StorageClass, and for an existing volume with `holdfast volume modify`.",
+    "Bring a node back or add one. Alternatively, ask for fewer replicas or allow more nodes. For \
+     a pending claim, do that in its StorageClass. For an existing volume, use `holdfast volume \
+     modify`.",
 )
 .codes(&[ErrorCode::InsufficientNodes]);
 pub const FOREIGN_TOPOLOGY: Cause = Cause::new(
@@ -535,7 +537,7 @@ pub const AWAITS_RESTORE: Cause = Cause::new(
     "The claim is being restored, or Holdfast does not know yet whether the BackupTarget has a \
      backup of it.",
     "Wait, or fix what the message names; the restore then continues by itself. Do not remove the \
-     claim's `dataSourceRef`, or it starts empty although it may have a backup.",
+     claim's `dataSourceRef`. Without it, the claim starts empty even if it has a backup.",
 );
 pub const NO_PROVISIONER: Cause = Cause::new(
     "a claim stays `Pending` without a warning",
@@ -604,8 +606,9 @@ pub const CANNOT_FAIL_OVER: Cause = Cause::new(
     "a new pod gets a warning about its failover",
     "A pod moves only if all of its volumes can, and if it may run on another node. A failover \
      annotation with an invalid value is ignored.",
-    "Give every claim of the pod two replicas or use an `emptyDir`, or correct what the message \
-     names. If the pod is meant to stay, annotate it `holdfast.dev/failover: \"disabled\"`.",
+    "Give every claim of the pod two replicas, or use an `emptyDir` instead. Otherwise, correct \
+     what the message names. If the pod is meant to stay, annotate it `holdfast.dev/failover: \
+     \"disabled\"`.",
 )
 .codes(&[ErrorCode::FailoverMisconfigured]);
 const ATTACHED_NODE_DOWN: Cause = Cause::new(
@@ -630,12 +633,12 @@ pub const NOT_FOUND: Cause = Cause::new(
 pub const CHANGE_PENDING: Cause = Cause::new(
     "a claim is not expanded or modified",
     "The request was refused or is being retried, or the filesystem waits for a pod to mount it.",
-    "Correct what the message names, or ask for less in the claim. Without an error, check that a \
-     pod uses the claim and that the `holdfast-controller` pods are running.",
+    "Correct what the message names, or ask for less in the claim. If there is no error, check \
+     that a pod uses the claim and that the `holdfast-controller` pods are running.",
 );
 pub const RESOLVED: Cause = Cause::new(
     "the cause of its last error is over",
-    "Events outlive their causes, and Kubernetes backs off between attempts.",
+    "An Event stays listed after its cause is gone. Kubernetes waits before it tries again.",
     "Wait for the next attempt, which takes up to two minutes.",
 );
 pub const OWN_WARNING: Cause = Cause::new(
@@ -646,7 +649,7 @@ pub const OWN_WARNING: Cause = Cause::new(
 );
 pub const TARGET_FAILS: Cause = Cause::new(
     "a BackupTarget is `Failing`",
-    "Its last test could not write, read or list it, or could not open its repository.",
+    "The last test could not write to, read from or list the target, or open its repository.",
     "Correct the Secret, the address or the server, as the error says. The test is repeated within \
      ten minutes, or at once after `kubectl annotate backuptarget TARGET --overwrite \
      holdfast.dev/run-now=$(date +%s)`.",
@@ -658,7 +661,8 @@ pub const SCHEDULE_INVALID: Cause = Cause::new(
 );
 pub const SCHEDULE_FAILS: Cause = Cause::new(
     "a schedule is `Failing`",
-    "A group of claims, verifying or pruning has failed. The rest of the schedule goes on.",
+    "One step has failed: processing a group of claims, verifying, or pruning. The rest of the \
+     schedule goes on.",
     "Fix what the error names. The step is repeated within ten minutes, and a backup continues \
      where it stopped. `kubectl describe` shows all errors of the schedule.",
 );

@@ -106,13 +106,14 @@ pub struct Settings {
     #[arg(long, value_name = "FILE")]
     pub credentials: Option<PathBuf>,
     /// Disk, partition, loop device or file that stores the replicas; prepare it with `replicator
-    /// pool init`. With `none` the node stores no replicas, but votes and attaches volumes
+    /// pool init`. With `none` the node stores no replicas, but it can still attach volumes and
+    /// vote in Raft
     #[arg(long, value_name = "PATH")]
     pub pool: Option<PathBuf>,
     /// Several pools, instead of or in addition to --pool. The first pool uses the port of
-    /// --data-address, such as 7421. The others use the ports from 30 higher: 7451, 7452 and so on.
-    /// In the file, each pool is a table `[[pools]]` with a `path`. It may also have a `priority_io`,
-    /// and a `mode` of `cordoned` or `draining`
+    /// --data-address, such as 7421. The second pool uses that port plus 30, such as 7451. Each
+    /// further pool uses the next port. In the file, each pool is a table `[[pools]]` with a
+    /// `path`. It may also have a `priority_io`, and a `mode` of `cordoned` or `draining`
     #[arg(long, value_name = "PATH[=CLASS]", value_delimiter = ',')]
     pub pools: Option<Vec<PoolSetting>>,
     /// The initial Raft voters, including this node, such as `1=10.0.0.1:7420,2=10.0.0.2:7420`. Use

@@ -56,7 +56,8 @@ pub struct ListedBackup {
     /// The id of the cluster that took the backup.
     #[serde(default, skip_serializing_if = "is_default")]
     pub cluster: String,
-    /// All data of the backup have been read back from the target since this time.
+    /// When the backup was last verified. Holdfast verifies a backup by reading its data back from
+    /// the target. Every part of this backup was read at this time or later.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>")]
     pub verified_time: Option<Timestamp>,

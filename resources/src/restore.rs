@@ -18,8 +18,9 @@ const CLUSTER_ID: &str = "^(unknown|[-0-9a-f]{8,36})$";
 #[kube(derive = "Default", derive = "PartialEq", crates(kube_core = "::kube_core"))]
 #[kube(
     doc = "Restores a new claim from a backup of the same namespace. The claim names this object in \
-    its `dataSourceRef`. If there is no backup, the claim starts empty. But if this object names \
-    another claim, a backup or a cluster, the new claim never starts empty."
+    its `dataSourceRef`. If there is no backup, the claim starts empty. There is an exception if \
+    you set `spec.backup` or `spec.cluster`, or if `spec.claim` names another claim. The new claim \
+    then waits for a matching backup, and never starts empty."
 )]
 #[serde(rename_all = "camelCase")]
 pub struct SourceSpec {
@@ -34,8 +35,8 @@ pub struct SourceSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(BACKUP_ID))]
     pub backup: Option<String>,
-    /// The id of the cluster that took the backup. Use it to choose if several clusters share the
-    /// target.
+    /// The id of the cluster that took the backup. If several clusters share the target, set this
+    /// field to choose one of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(CLUSTER_ID))]
     pub cluster: Option<String>,
@@ -84,8 +85,8 @@ pub struct RestoreSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(BACKUP_ID))]
     pub backup: Option<String>,
-    /// The id of the cluster that took the backup. Use it to choose if several clusters share the
-    /// target.
+    /// The id of the cluster that took the backup. If several clusters share the target, set this
+    /// field to choose one of them.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(CLUSTER_ID))]
     pub cluster: Option<String>,
@@ -96,8 +97,8 @@ pub struct RestoreSpec {
     /// another claim. The default is `false`.
     #[serde(default)]
     pub in_place: bool,
-    /// Allows the backup of a raw block volume to be restored into a claim that nodes mount. The
-    /// default is `false`.
+    /// Allows the backup of a raw block volume to be restored into a claim whose volume is mounted
+    /// as a filesystem. The default is `false`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub allow_volume_mode_change: bool,
     /// The StorageClass of a new claim. The default is the class of the claim that was backed up.

@@ -40,9 +40,9 @@ const AGE: &str = "^[0-9]{1,6}[mhdw]$";
 pub struct BackupScheduleSpec {
     #[serde(flatten)]
     pub common: ScheduleSpec,
-    /// The name of the BackupTarget that stores the backups. A schedule never backs up the claim that
-    /// stores its own backups. A schedule without a selector also skips the claims in which other
-    /// targets store their backups.
+    /// The name of the BackupTarget that stores the backups. A target can store its backups in a
+    /// claim. The schedule never backs up the claim of its own target. If the schedule has no
+    /// `selector`, it skips the claims of all other targets too.
     #[schemars(pattern(NAME))]
     pub target: String,
     /// The most bytes that are read per second for each group of claims, such as `20Mi`. The unit is
@@ -125,8 +125,8 @@ pub struct RetentionSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub keep_last: Option<u64>,
-    /// Keeps the backups or snapshots that are at most this much older than the newest, such as
-    /// `30d`. The unit is `m`, `h`, `d` or `w`.
+    /// Keeps all backups or snapshots from a period, such as `30d`. The period is counted back from
+    /// the newest one, not from the current time. The unit is `m`, `h`, `d` or `w`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(pattern(AGE))]
     pub keep_within: Option<String>,

@@ -42,14 +42,15 @@ pub enum ClusterCommand {
     Finalize(crate::terminal::confirm::Confirmation),
     /// Show or change how long a node may be silent before its pods are moved.
     ///
-    /// The change applies at once, and risks no data. With a shorter timeout, pods move sooner, but
-    /// also for a short stall of a node or its network.
+    /// The change applies at once, and risks no data. With a shorter timeout, pods move sooner.
+    /// However, a short stall of a node or its network can then move them too.
     FailureTimeout(failure_timeout::Arguments),
     /// Restore the quorum after most nodes, or all Raft logs, were lost or rolled back.
     ///
     /// Rebuilds the cluster's metadata from the Raft logs and pools of all running nodes, shows
-    /// what becomes of each volume, and asks once. Start every node that can be started first. No
-    /// data is deleted, and a cluster that has a quorum is refused.
+    /// what becomes of each volume, and asks for confirmation once. Before you run this, start
+    /// every node that you can. No data is deleted. The command refuses to run if the cluster has a
+    /// quorum.
     Recover(recover::RecoverArguments),
     #[command(flatten)]
     Joining(JoinCommand),
@@ -74,9 +75,9 @@ pub enum NodeCommand {
     },
     /// Check that a node is ready and that no replica is still being rebuilt.
     ///
-    /// Succeeds if the node (--on) is ready and all replicas of attached volumes are in sync,
-    /// except on other nodes that are down. Wait for this after each node of a rolling upgrade, so
-    /// that the upgrade never takes away a volume's last in-sync replica.
+    /// Succeeds if the node (--on) is ready and all replicas of attached volumes are in sync.
+    /// Replicas on other nodes that are down are ignored. Wait for this after each node of a
+    /// rolling upgrade, so that the upgrade never takes away a volume's last in-sync replica.
     Ready,
     /// Show a node's version, readiness and block device front-end. `list` replaces it.
     #[command(hide = true)]
@@ -84,7 +85,8 @@ pub enum NodeCommand {
     /// Put a blank disk into service in the place of a node's dead one.
     ///
     /// The blank disk must be at the path of the dead pool. It is formatted, and the replicas of
-    /// the old disk are rebuilt. A pool that works and a device with data are refused.
+    /// the old disk are rebuilt. The command refuses to replace a working pool, or to format a
+    /// device that has data.
     ReplaceDisk(replace_disk::Arguments),
     /// Move all replicas off a node.
     ///

@@ -49,7 +49,8 @@ pub enum PoolCommand {
     /// Move all replicas out of a pool, and keep new ones out.
     ///
     /// Each replica is rebuilt before it is removed, on the same node if possible. Volumes stay in
-    /// use. The replicas of a dead disk are rebuilt at once. The drain continues without this command.
+    /// use. The replicas of a dead disk are rebuilt at once. The drain continues even if you
+    /// interrupt this command.
     Drain {
         #[command(flatten)]
         choice: Choice,

@@ -81,7 +81,8 @@ pub enum JoinCommand {
         /// Id of an existing cluster [default: generate a new one].
         #[arg(long, value_name = "UUID")]
         cluster: Option<ClusterId>,
-        /// Lifetime of certificates. The cluster survives a CA outage of six sevenths of this.
+        /// Lifetime of certificates. The cluster keeps working while the CA is down, for up to six
+        /// sevenths of the lifetime (12 of 14 days).
         #[arg(long, default_value_t = LIFETIME.as_secs() / DAY, value_parser = value_parser!(u64).range(1..=3650))]
         days: u64,
     },
@@ -91,7 +92,8 @@ pub enum JoinCommand {
         home: CaDirectory,
         #[command(flatten)]
         subject: SubjectOptions,
-        /// The user's name, which events then show. For a node, the only name that it may have.
+        /// The user's name, which events then show. If the token is for a node, that node may use
+        /// only this name.
         #[arg(long)]
         name: Option<String>,
         /// Lifetime of the token.

@@ -29,7 +29,7 @@ pub struct InstallationOptions {
     /// Holdfast's container image. Required unless Holdfast is installed.
     #[arg(long, value_name = "NAME:TAG")]
     image: Option<String>,
-    /// Secret in that namespace with which the image is pulled.
+    /// Image pull Secret, in the namespace of Holdfast's pods.
     #[arg(long, value_name = "NAME")]
     pull_secret: Option<String>,
     /// Holdfast's state directory on the nodes [default: as installed, or /var/lib/holdfast].

@@ -76,7 +76,7 @@ pub enum VolumeCommand {
         #[command(flatten)]
         keys: KeyFiles,
     },
-    /// Put a volume that no pod uses back to one of its snapshots.
+    /// Revert a volume to one of its snapshots. No pod may be using the volume.
     ///
     /// No data is copied, and all snapshots are kept. The present data becomes a new snapshot, so a second
     /// revert can undo this one.
@@ -116,7 +116,7 @@ pub enum VolumeCommand {
         /// How long I/O may wait before the volume fails, 10 to 86400, or 0 for the default.
         #[arg(long, value_name = "SECONDS")]
         io_timeout_seconds: Option<u64>,
-        /// Whether even a write without a flush waits for all in-sync replicas.
+        /// Whether every write waits for all in-sync replicas, even without a flush.
         #[arg(long, value_name = "BOOL")]
         write_through: Option<bool>,
     },

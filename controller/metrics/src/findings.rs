@@ -25,8 +25,9 @@ pub fn write(text: &mut Text, report: &Report) {
         }
     }
     let help = "1 for each finding of `holdfast status`. If a finding is the consequence of \
-        another, `caused_by` is the condition of the root cause. The `health` of a root cause \
-        includes its consequences. `node` and `pool` are set only where they apply.";
+        another, `caused_by` is the condition of the root cause. The `health` of a root cause is \
+        the worst health among that cause and its consequences. `node` and `pool` are set only \
+        where they apply.";
     text.family("finding", "gauge", help);
     for labels in series {
         text.sample("finding", &labels, 1);

@@ -40,8 +40,8 @@ fn pools(text: &mut Text, answers: &Answers<'_>) {
     }
     text.each("pool_bytes", "Size of the pool.", &pools, |pool| pool.capacity_bytes);
     text.each("pool_free_bytes", "Free space in the pool.", &pools, |pool| pool.free_bytes);
-    let help = "Free space reserved for volumes that allocate little. The pool counts as full when \
-        only this much is free.";
+    let help = "Free space that the pool holds back. Only volumes that allocate little new space \
+        may use it. The pool counts as full when only this much is free.";
     text.each("pool_reserve_bytes", help, &pools, |pool| pool.reserve_bytes);
     let help = "Sum of the sizes of the replicas in the pool.";
     text.each("pool_provisioned_bytes", help, &pools, |pool| pool.provisioned_bytes);

@@ -17,8 +17,8 @@ kubeletDirectory: /var/lib/kubelet
 # To change it later, uninstall Holdfast, move the directory on each node, and install again.
 directory: /var/lib/holdfast
 
-# A node stores its replicas in up to 16 pools. A node without a pool still votes, and still runs pods with volumes.
-# Each pool has one of these forms:
+# A node stores its replicas in up to 16 pools. A node without a pool stores no replicas, but its pods can still use volumes. It can also
+# still vote in Raft, the protocol by which the nodes agree on the cluster's state. Each pool has one of these forms:
 #
 # - `{device: /dev/disk/by-id/...}` is a blank disk or partition.
 # - `{file: pool, size: 20Gi}` is a file in `directory`. The file is fully allocated unless you add `sparse: true`.
@@ -33,7 +33,7 @@ pools:
   # The pools of every node that `pools.nodes` does not name.
   default:
   - {file: pool, size: 20Gi}
-  # The pools of single nodes by node name, such as `{db-1: [{device: /dev/nvme1n1}], witness: []}`.
+  # Gives individual nodes their own pools. Each key is the name of a node, as in `{db-1: [{device: /dev/nvme1n1}], witness: []}`.
   nodes: {}
 # The failure domain of each node by node name, such as `{db-1: rack-1}`. The replicas of a volume are spread over the zones.
 zones: {}
@@ -83,8 +83,9 @@ backups:
 virtualMachines:
   # Adds the StorageClass `holdfast-vm`, whose raw block volumes support live migration. See docs/tasks/volumes/virtual-machines.md.
   enabled: false
-  # Fills the StorageProfile of `holdfast-vm` in CDI, and selects CSI clones there. This requires `virtualMachines.enabled`, CDI, and
-  # `helm upgrade --take-ownership`.
+  # Configures KubeVirt's Containerized Data Importer (CDI) for the class `holdfast-vm`. The chart writes the access modes and volume
+  # modes of the class into its StorageProfile. The profile also tells CDI to copy a disk by cloning its volume through CSI. This requires
+  # `virtualMachines.enabled`, CDI, and `helm upgrade --take-ownership`.
   storageProfile: false
 drainProtection:
   # Makes `kubectl drain` wait while the node has the last in-sync replica of a volume, or is needed for the quorum. Adds a small guard
@@ -101,8 +102,8 @@ monitoring:
   # With `https`, a scraper needs the client certificate in the Secret `holdfast-metrics`. With `http`, any client that reaches the pods
   # can read the metrics, which reveal the name of every volume and claim.
   scheme: https
-  # The labels of the PodMonitor and the PrometheusRule. kube-prometheus-stack ignores both objects unless `release` is the name of its
-  # own Helm release.
+  # The labels of the PodMonitor and the PrometheusRule. If you use kube-prometheus-stack, set the label `release` to the name of the Helm
+  # release that installed the stack. Otherwise its Prometheus ignores both objects.
   labels: {release: kube-prometheus-stack}
 web:
   # Publishes the web UI under this host name, through an Ingress whose certificate is the Secret `holdfast-web`.
@@ -116,8 +117,8 @@ web:
   # The annotations of the web UI's Ingress or HTTPRoute.
   annotations: {}
 admissionPolicies:
-  # The ValidatingAdmissionPolicies that only annotate the audit log instead of refusing a request, such as `[holdfast-guards]`.
-  # See docs/reference/permissions.md.
+  # The ValidatingAdmissionPolicies that are not enforced, such as `[holdfast-guards]`. A policy in this list refuses no request. It only
+  # adds an annotation to the audit log. See docs/reference/permissions.md.
   auditOnly: []
   # Further namespaces that may hold the Secret of an encrypted volume. Holdfast's namespace and the claim's namespace are always allowed.
   secretNamespaces: []
@@ -127,7 +128,8 @@ networkPolicies:
   # Closes all ports of Holdfast's pods, except the four ports in `networkPolicies.from`. This has no effect unless the network plugin
   # enforces NetworkPolicies. The `holdfast-node` pods use the host's network, so NetworkPolicies do not apply to them.
   enabled: true
-  # Each list has the peers of a NetworkPolicy, such as `[{ipBlock: {cidr: 10.0.0.0/24}}]`. An empty list allows any client.
+  # Each list below says which clients may connect to one port. Write it like the `from` list of an ingress rule in a NetworkPolicy, such
+  # as `[{ipBlock: {cidr: 10.0.0.0/24}}]`. An empty list allows any client.
   from:
     # Who may connect to the webhooks. The API servers must be allowed.
     placement: []
@@ -150,14 +152,15 @@ frontend: auto
 rebalancing:
   # Moves replicas out of pools that are nearly full, and to new nodes and disks.
   pools: true
-  # Moves a replica to the node of a pod that has no local replica.
+  # If a pod's node has no replica of the pod's volume, Holdfast moves a replica to that node.
   locality: true
   # How long Holdfast waits before it moves replicas to a new node, to a new disk, or to the node of a pod.
   afterSeconds: 300
 
 # You can roll an upgrade back until it is finalized. See docs/tasks/install/upgrade.md.
 upgrade:
-  # Starts a node's new pod before the old pod stops, which shortens the pause of I/O. The node must fit the requests of both pods.
+  # Starts a node's new pod before the old pod stops, which shortens the pause of I/O. The node needs enough free CPU and memory for the
+  # resource requests of both pods.
   overlap: true
   # Finalizes an upgrade automatically. With `false`, the upgrade waits for `holdfast cluster finalize`.
   finalize: true
@@ -203,7 +206,8 @@ node:
   # The tolerations of the pods. The default tolerates every taint, because storage must keep running on a tainted node.
   # Holdfast's own taint is always tolerated.
   tolerations: [{operator: Exists}]
-  # Changes the sysctl `kernel.io_uring_disabled` to 1 on nodes where it is 2, as on RHEL. Only privileged processes may then use io_uring.
+  # Enables io_uring on nodes that forbid it, as RHEL does. Where the sysctl `kernel.io_uring_disabled` is 2, Holdfast changes it to 1.
+  # Only privileged processes may then use io_uring.
   enableIoUring: false
 
 # These values apply to the pods of the Deployments `holdfast-controller`, `holdfast-web` and `holdfast-ca`.

@@ -32,14 +32,14 @@ pub struct Options {
     /// Type of block device to check
     #[arg(long, default_value = "auto", value_parser = ["auto", "fuse-loop", "kernel-nbd", "ublk"])]
     frontend: String,
-    /// UID of the pod that runs this command, with hostPID. The directories are then checked on the
-    /// pod's node
+    /// UID of the pod that runs this command. With this flag, the command checks the node's
+    /// directories instead of the container's. The pod needs `hostPID: true`
     #[arg(long, env = "POD_UID", value_name = "UID")]
     pod_uid: Option<String>,
     /// Kubelet's root directory, which is checked only in a pod
     #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/kubelet")]
     kubelet_directory: PathBuf,
-    /// Fail only if the node could not even store replicas and vote
+    /// Fail only for problems that would keep the node from storing replicas and voting in Raft
     #[arg(long)]
     starting: bool,
     /// With --starting, also fail if no volume could be attached

@@ -17,8 +17,8 @@ pub struct SelectionOptions {
     node: Option<String>,
     /// Also measure classes that retain their volumes, or that bind existing ones.
     ///
-    /// The run removes its own files, and then the volume's reclaim policy applies: Retain leaves the
-    /// volume behind, and Delete deletes even one that existed before.
+    /// The run removes its own files, and then the volume's reclaim policy applies: Retain leaves
+    /// the volume behind. Delete deletes it, even if it existed before the run.
     #[arg(long)]
     allow_lasting_volumes: bool,
 }

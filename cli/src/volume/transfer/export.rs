@@ -27,7 +27,7 @@ pub struct ExportArguments {
     /// Replace an existing file, once the new image is complete.
     #[arg(long)]
     force: bool,
-    /// Export blocks that no replica can read as zeros, and list them, instead of failing.
+    /// Do not fail on blocks that no replica can read. Export them as zeros, and list them.
     #[arg(long)]
     skip_unreadable: bool,
     /// Check the source, the passphrase and the file name, and copy nothing.

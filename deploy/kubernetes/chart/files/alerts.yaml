@@ -6,14 +6,14 @@ groups:
 # The findings of `holdfast status`. The rules have no thresholds of their own, so they cannot disagree with it.
 - name: holdfast-findings
   rules:
-  # This series has one sample for each root cause, and its label `next` says what to do. It ignores an exporter that reaches no
-  # leader, unless no exporter reaches a leader.
+  # This series has one sample for each root cause, and its label `next` says what to do. It uses only the exporters that reach a Raft
+  # leader. If none of them does, it uses all exporters.
   - record: holdfast:root_cause
     expr: |
       max by (condition, health, symptom, node, pool, next) (
         holdfast_finding{caused_by=""} and on (instance) holdfast_cluster_up == scalar(max(holdfast_cluster_up))
       )
-  # A root cause puts the cluster in danger, or keeps every exporter from checking the cluster.
+  # A problem puts the cluster in danger. The alert also fires if no exporter (a `holdfast-web` pod) can check the cluster.
   - alert: HoldfastInDanger
     expr: max by (condition, symptom, node, pool) (holdfast:root_cause{health!="degraded"})
     for: 1m
@@ -38,8 +38,8 @@ groups:
     for: 10m
     labels: {severity: info}
     annotations: *finding
-  # A node is down and its pods were not moved, although another node could serve their volumes. The alert also ends after
-  # 5 minutes, when the leader takes those volumes from the node to rebuild their replicas.
+  # A node is down and its pods were not moved, although another node could serve their volumes. After 5 minutes, the Raft leader takes
+  # those volumes from the node to rebuild their replicas. The alert then ends, even if the pods have not moved.
   - alert: HoldfastPodsNotMoved
     expr: max by (node) (holdfast_finding{condition="PodsNotMoved"})
     for: 2m
@@ -89,7 +89,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: The disk {{ $labels.pool }} of node {{ $labels.node }} returns I/O errors or corrupt data.
-      description: Check its SMART data and the kernel log, and run `holdfast pool drain` while it still works.
+      description: Check the disk's SMART data and the kernel log. Run `holdfast pool drain` while the disk still works.
   # There were more than five Raft elections in 15 minutes.
   - alert: HoldfastFrequentElections
     expr: max(max_over_time(holdfast_raft_term[15m])) - max(min_over_time(holdfast_raft_term[15m])) > 5
@@ -103,7 +103,8 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: A request to volume {{ $labels.volume }} has waited for more than 30 s.
-      description: Run `holdfast why` with the volume's name. If it finds no cause, save `holdfast support` and report it.
+      description: Run `holdfast why` with the volume's name. If it finds no cause, save the output of `holdfast support` and report the
+        problem.
   # A node is up, but no exporter can collect its metrics.
   - alert: HoldfastNodeNotScraped
     expr: max by (node) (holdfast_node_scrape_success) == 0 and max by (node) (holdfast_node_up) == 1
@@ -111,7 +112,8 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Node {{ $labels.node }} is up, but its metrics cannot be collected.
-      description: Alerts about the trends of its pools and disks cannot fire. Check that holdfast-web can reach its port 7420.
+      description: Check that holdfast-web can reach port 7420 of the node. Until it can, alerts about trends in the node's pools and
+        disks cannot fire.
   # No exporter can list Kubernetes' objects.
   - alert: HoldfastDiagnosisIncomplete
     expr: max(holdfast_diagnosis_complete) == 0
@@ -128,4 +130,4 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: Prometheus is not scraping any holdfast-web pod.
-      description: No other Holdfast alert can fire. Check the holdfast-web pods and the Prometheus targets.
+      description: Check the holdfast-web pods and the Prometheus targets. Until a pod is scraped, no other Holdfast alert can fire.

@@ -431,9 +431,9 @@ spec:
                     minimum: 1
                     type: integer
                   keepWithin:
-                    description: Keeps the backups or snapshots that are at most this
-                      much older than the newest, such as `30d`. The unit is `m`, `h`,
-                      `d` or `w`.
+                    description: Keeps all backups or snapshots from a period, such
+                      as `30d`. The period is counted back from the newest one, not
+                      from the current time. The unit is `m`, `h`, `d` or `w`.
                     pattern: ^[0-9]{1,6}[mhdw]$
                     type: string
                 type: object
@@ -483,9 +483,9 @@ spec:
                 type: boolean
               target:
                 description: The name of the BackupTarget that stores the backups. A
-                  schedule never backs up the claim that stores its own backups. A schedule
-                  without a selector also skips the claims in which other targets store
-                  their backups.
+                  target can store its backups in a claim. The schedule never backs
+                  up the claim of its own target. If the schedule has no `selector`,
+                  it skips the claims of all other targets too.
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               timeZone:
@@ -591,9 +591,9 @@ spec:
                     minimum: 1
                     type: integer
                   keepWithin:
-                    description: Keeps the backups or snapshots that are at most this
-                      much older than the newest, such as `30d`. The unit is `m`, `h`,
-                      `d` or `w`.
+                    description: Keeps all backups or snapshots from a period, such
+                      as `30d`. The period is counted back from the newest one, not
+                      from the current time. The unit is `m`, `h`, `d` or `w`.
                     pattern: ^[0-9]{1,6}[mhdw]$
                     type: string
                 type: object
@@ -681,8 +681,9 @@ spec:
       openAPIV3Schema:
         description: Restores a new claim from a backup of the same namespace. The claim
           names this object in its `dataSourceRef`. If there is no backup, the claim
-          starts empty. But if this object names another claim, a backup or a cluster,
-          the new claim never starts empty.
+          starts empty. There is an exception if you set `spec.backup` or `spec.cluster`,
+          or if `spec.claim` names another claim. The new claim then waits for a matching
+          backup, and never starts empty.
         properties:
           spec:
             properties:
@@ -698,8 +699,8 @@ spec:
                 pattern: ^[a-z0-9][-.a-z0-9]*$
                 type: string
               cluster:
-                description: The id of the cluster that took the backup. Use it to choose
-                  if several clusters share the target.
+                description: The id of the cluster that took the backup. If several
+                  clusters share the target, set this field to choose one of them.
                 pattern: ^(unknown|[-0-9a-f]{8,36})$
                 type: string
               target:
@@ -764,7 +765,8 @@ spec:
             properties:
               allowVolumeModeChange:
                 description: Allows the backup of a raw block volume to be restored
-                  into a claim that nodes mount. The default is `false`.
+                  into a claim whose volume is mounted as a filesystem. The default
+                  is `false`.
                 type: boolean
               backup:
                 description: The id of the backup to restore. The default is the newest
@@ -776,8 +778,8 @@ spec:
                 pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
                 type: string
               cluster:
-                description: The id of the cluster that took the backup. Use it to choose
-                  if several clusters share the target.
+                description: The id of the cluster that took the backup. If several
+                  clusters share the target, set this field to choose one of them.
                 pattern: ^(unknown|[-0-9a-f]{8,36})$
                 type: string
               inPlace:
@@ -893,8 +895,9 @@ spec:
                   description: When the backup's snapshot was taken.
                   type: string
                 verifiedTime:
-                  description: All data of the backup have been read back from the target
-                    since this time.
+                  description: When the backup was last verified. Holdfast verifies
+                    a backup by reading its data back from the target. Every part of
+                    this backup was read at this time or later.
                   type: string
               type: object
             type: array

@@ -7,6 +7,7 @@ use lab::kubelet::{Claim, Kubelet};
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions};
 use std::io::{ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -16,6 +17,9 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 const MIB: usize = 1 << 20;
 const POOL: u64 = 768 << 20;
+/// The neighbour's journal grows to this many bytes, and then starts over. A full pool still offers
+/// it about 12 MiB, so one that grew without limit would rightly get ENOSPC on a slow machine.
+const JOURNAL: u64 = 4 << 20;
 
 /// The contents of MiB number `at` of a file. Every sector is unique.
 fn chunk(at: usize) -> Vec<u8> {
@@ -61,11 +65,13 @@ impl Neighbour {
         let ends = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&ends);
         let work = spawn_blocking(move || {
-            let mut file = File::create(path.join("journal")).unwrap();
+            let file = File::create(path.join("journal")).unwrap();
+            let mut offset = 0;
             let mut longest = Duration::ZERO;
             while !until.load(Ordering::Relaxed) {
                 let begun = std::time::Instant::now();
-                file.write_all(&[1; 4096]).unwrap();
+                file.write_all_at(&[1; 4096], offset).unwrap();
+                offset = (offset + 4096) % JOURNAL;
                 file.sync_all().unwrap();
                 longest = longest.max(begun.elapsed());
                 std::thread::sleep(Duration::from_millis(20));

@@ -23,8 +23,9 @@ use crate::counters::Counter;
 use crate::node::Death;
 use crate::plan::Accident;
 use crate::world::World;
-use metadata::{Command, generation};
+use metadata::{Command, State, generation};
 use state::Backup;
+use store::ReplicaInfo;
 
 impl World {
     /// The members that are not absent.
@@ -196,7 +197,7 @@ impl World {
         let host = &self.nodes[node];
         let images = || host.drives.iter().map(|drive| drive.disk.image()).collect();
         let pools = (pool && host.has_all_pools()).then(images);
-        let replicas = host.replicas().map(|found| found.replica).collect();
+        let replicas = host.replicas().collect();
         Backup { node, log: host.raft.image(), pools, replicas }
     }
 
@@ -219,8 +220,13 @@ impl World {
         if let Some(pools) = pools.filter(|_| self.may_destroy(node)) {
             self.note(|| format!("node {}: its log and pool are rolled back", node + 1));
             self.counters.count(Counter::MachineRollbacks, 1);
+            for image in &replicas {
+                if self.may_go_unnoticed(node, image, &state) {
+                    self.checks.isr.rolled_back_without_trace(image.replica);
+                }
+            }
             self.kill(node, Death::Power);
-            replicas.into_iter().for_each(|replica| self.checks.isr.pool_swapped(replica));
+            replicas.iter().for_each(|image| self.checks.isr.pool_swapped(image.replica));
             for (_, record) in state.replicas_on(self.nodes[node].id) {
                 self.checks.isr.pool_swapped(record.replica);
                 self.checks.disk_failed(record.replica, self.now);
@@ -234,6 +240,19 @@ impl World {
         }
         self.nodes[node].raft.restore(&log);
         Stage::RolledBack { node, index: state.applied }
+    }
+
+    /// Whether only a running engine could tell `image` from the replica that node `n` has now (limits
+    /// of R11). Its epoch and era are still current, and the next leader cannot know what the node's
+    /// log had.
+    fn may_go_unnoticed(&self, n: usize, image: &ReplicaInfo, state: &State) -> bool {
+        let has_recorded_epoch = state
+            .replicas_on(self.nodes[n].id)
+            .any(|(_, record)| record.replica == image.replica && record.sealed <= image.sealed);
+        let has_current_era = self.nodes[n]
+            .replicas()
+            .any(|now| now.replica == image.replica && now.last_closed == image.last_closed);
+        self.leader() == Some(n) && has_recorded_epoch && has_current_era
     }
 
     fn has_caught_up(&self, n: usize, index: u64) -> bool {

@@ -43,6 +43,8 @@ pub enum Counter {
     LogRollbacks,
     /// Nodes whose Raft log and pool were rolled back together.
     MachineRollbacks,
+    /// Attaches that continued from such a node's older image, which is a known risk.
+    UnnoticedRollbacks,
     /// Losses of all Raft logs.
     AllLogsLost,
     /// Rollbacks of all Raft logs.

@@ -114,10 +114,11 @@ fn main() -> ExitCode {
         counters[Counter::Finalizations]
     );
     println!(
-        "{} logs lost, {} logs and {} machines rolled back, all logs lost {} times and rolled back {} times, {} rejoins, {} forced recoveries, {} leaders among former members; volumes: {} intact, {} unproved, {} unavailable, {} announced losses",
+        "{} logs lost, {} logs and {} machines rolled back ({} unnoticed), all logs lost {} times and rolled back {} times, {} rejoins, {} forced recoveries, {} leaders among former members; volumes: {} intact, {} unproved, {} unavailable, {} announced losses",
         counters[Counter::LostLogs],
         counters[Counter::LogRollbacks],
         counters[Counter::MachineRollbacks],
+        counters[Counter::UnnoticedRollbacks],
         counters[Counter::AllLogsLost],
         counters[Counter::AllLogsRolledBack],
         counters[Counter::Rejoins],

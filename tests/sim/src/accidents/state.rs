@@ -10,7 +10,7 @@ pub(crate) struct Backup {
     pub(super) log: RaftDisk,
     pub(super) pools: Option<Vec<SimDisk>>,
     /// The replicas in the pools, some of which may be deleted before these are restored.
-    pub(super) replicas: Vec<types::ReplicaId>,
+    pub(super) replicas: Vec<store::ReplicaInfo>,
 }
 
 /// Only one such accident is under way at a time.

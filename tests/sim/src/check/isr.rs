@@ -227,6 +227,7 @@ impl World {
         let mut kept = false;
         let mut lost = false;
         let intact: BTreeSet<ReplicaId> = if activated {
+            self.note_unnoticed_rollback(volume, record, all_lost);
             let resumes = record
                 .attachment
                 .instance()
@@ -314,6 +315,17 @@ impl World {
             self.check_identical(volume, &held);
             self.check_resync_sets(volume, record, &held);
         }
+    }
+
+    /// Called at an activation. If no member was intact, an older image that left no trace is as good a
+    /// source as any, and flushed writes may be lost (limits of R11).
+    fn note_unnoticed_rollback(&mut self, volume: usize, record: &Volume, all_lost: bool) {
+        let without_trace = &mut self.checks.isr.without_trace;
+        if all_lost && !without_trace.is_disjoint(&record.isr) {
+            self.counters.count(Counter::UnnoticedRollbacks, 1);
+            self.checks.blocks[volume].rewind();
+        }
+        without_trace.retain(|replica| !record.replicas.contains_key(replica));
     }
 
     /// A member that stays in the ISR through a reboot, beside one that has not rebooted, is held to

@@ -51,6 +51,9 @@ pub struct Isr {
     /// Replicas that may be reported missing: their pool was temporarily swapped for another, or a
     /// recovery has brought back a record from before their deletion.
     pub(super) swapped: BTreeSet<ReplicaId>,
+    /// Replicas that are older images, although neither their pool nor Raft shows that. The next
+    /// attach or resync settles them.
+    pub(super) without_trace: BTreeSet<ReplicaId>,
 }
 
 impl Isr {
@@ -111,6 +114,7 @@ impl Isr {
         // A replica whose failure was never recorded, because its host lost power just then, is
         // usable again.
         self.failed.remove(&replica);
+        self.without_trace.remove(&replica);
         self.resynced.insert(replica, now);
     }
 
@@ -124,6 +128,11 @@ impl Isr {
     /// Records that the pool of `replica` is swapped, so the replica may be reported missing.
     pub fn pool_swapped(&mut self, replica: ReplicaId) {
         self.swapped.insert(replica);
+    }
+
+    /// Records that `replica` was rolled back in a way that an attach cannot detect.
+    pub fn rolled_back_without_trace(&mut self, replica: ReplicaId) {
+        self.without_trace.insert(replica);
     }
 
     /// Whether the disk of `replica` failed.

@@ -2,7 +2,7 @@
 
 use std::num::NonZeroUsize;
 
-use types::{BLOCK, Buf, EraStamp, Instant, ReplicaId, SnapshotId};
+use types::{BLOCK, Buf, EraStamp, Instant, REGION, ReplicaId, SnapshotId};
 
 use crate::api::{BlockLocation, FamilyInfo, Input, Output, PoolStats, ReplicaInfo, Usage};
 use crate::error::OpenError;
@@ -209,12 +209,19 @@ impl Store {
         self.pool.catalog()
     }
 
-    /// The write-intent record of a region (R17), or `None` if the replica does not exist. Used by
-    /// test checkers.
+    /// The write-intent record of a region (R17), or `None` if the replica does not exist. A clone or
+    /// a revert counts as a write if the region ever had data (R19). Used by test checkers.
     #[must_use]
     pub fn intent(&self, replica: ReplicaId, region: u32) -> Option<EraStamp> {
-        let replica = &self.pool.state()[self.pool.journal().find(replica)?];
-        Some(replica.intent(Region(region)).max(replica.attrs().replaced))
+        let state = self.pool.state();
+        let index = self.pool.journal().find(replica)?;
+        let record = state[index].intent(Region(region));
+        let oldest = state[index].snapshots().first().map(|found| found.version);
+        let start = u64::from(region) * REGION;
+        let extents = state.layout().logical_range(start, start + REGION);
+        let is_inherited = state.versions(index).mapped(oldest, extents).next().is_some();
+        let had_data = record > EraStamp::default() || is_inherited;
+        Some(if had_data { record.max(state[index].attrs().replaced) } else { record })
     }
 
     /// Locates a block of a replica or of one of its snapshots. Returns `None` if there is no such

@@ -60,7 +60,9 @@ impl World {
         epoch: Epoch,
         target: ReplicaId,
     ) {
-        let members = self.checks.isr.members(volume, epoch);
+        // An attach may also choose a source that has lost power, if it had nothing to lose.
+        let (mut members, others) = self.checks.isr.intact(volume, epoch).unwrap_or_default();
+        members.extend(others.into_iter().filter(|(replica, _)| *replica != target));
         let Some(node) = self.nodes.iter().find(|node| node.store_of(target).is_some()) else {
             return;
         };

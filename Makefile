@@ -97,20 +97,25 @@ instructions:
 	scripts/cargo build $(addprefix --bin ,replicator fd-store holdfast instructions)
 	target/lab/instructions $(OPTIONS)
 
-# The files of a release for amd64 and arm64, in target/dist (docs/tasks/install/get-the-files.md).
+# The files of a release, in target/dist (docs/tasks/install/get-the-files.md). `make release ARCHITECTURES=amd64` takes half the time.
 # Needs Debian on x86-64.
+ARCHITECTURES ?= amd64 arm64
 ARM = aarch64-unknown-linux-gnu
+folder_amd64 = target/$(PROFILE)
+folder_arm64 = target/$(ARM)/$(PROFILE)
+build_amd64 = $(shipped)
+build_arm64 = rustup target add $(ARM) && CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc $(shipped) --target $(ARM)
 release: PROFILE = release
 # The programs are shipped without debug information, which takes time and memory to generate. `make bench` measures that same build.
 release bench: export CARGO_PROFILE_RELEASE_DEBUG = false
 release:
+	$(foreach name,$(or $(ARCHITECTURES),""),$(if $(folder_$(name)),,$(error ARCHITECTURES has $(name); accepted: amd64, arm64)))
 	./scripts/prerequisites release
-	rustup target add $(ARM)
-	$(shipped)
-	CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER=aarch64-linux-gnu-gcc $(shipped) --target $(ARM)
+	$(if $(filter amd64,$(ARCHITECTURES)),$(build_amd64))
+	$(if $(filter arm64,$(ARCHITECTURES)),$(build_arm64))
 	rm -rf target/dist
-	./scripts/package target/dist amd64=target/$(PROFILE) arm64=target/$(ARM)/$(PROFILE)
-	./scripts/arm64-test target/dist/*-image-arm64.tar
+	./scripts/package target/dist $(foreach name,$(ARCHITECTURES),$(name)=$(folder_$(name)))
+	$(if $(filter arm64,$(ARCHITECTURES)),./scripts/arm64-test target/dist/*-image-arm64.tar)
 	@./scripts/prove --status || echo "NOT PROVED: the parts above have not passed on this code; run make prove"
 
 # Upgrades and rollbacks between two builds, on a lab and on Kubernetes. With PROFILE=release, it installs the programs of a release.

@@ -7,11 +7,11 @@ use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
 use serde_json::Value;
 
-/// The time between two commits.
-pub struct Pause {
-    pub seconds: f64,
+/// The time between two commits, as the client saw it.
+struct Pause {
+    seconds: f64,
     /// In seconds since 1970.
-    pub ended: f64,
+    ended: f64,
 }
 
 pub struct Witness<'a> {
@@ -27,6 +27,7 @@ impl<'a> Witness<'a> {
 
     pub fn with(lab: &'a Lab, namespace: &'a Namespace, spec: &Spec) -> Self {
         let postgres = Postgres::start(&lab.0, namespace, spec).unwrap();
+        postgres.log_slow_statements(0).unwrap();
         let ledger = Ledger::start(&lab.0, namespace, &postgres.node(0).unwrap()).unwrap();
         Self { pod: postgres.pod(0).unwrap(), postgres, ledger }
     }
@@ -35,8 +36,16 @@ impl<'a> Witness<'a> {
         self.pod["spec"]["nodeName"].as_str().unwrap()
     }
 
+    /// Describes the longest waits after `time`. The server's is that for the volume. The client's
+    /// also includes starting `psql`, DNS and connecting.
+    pub fn describe_pauses_since(&self, time: f64) -> String {
+        let statement = self.postgres.slowest_statement_since(0, time).unwrap();
+        let Pause { seconds, ended } = self.longest_pause_since(time);
+        format!("slowest commit {statement:.2} s, longest pause {seconds:.2} s until {ended:.1}")
+    }
+
     /// The longest of the pauses that ended after `time`.
-    pub fn longest_pause_since(&self, time: f64) -> Pause {
+    fn longest_pause_since(&self, time: f64) -> Pause {
         let rows = self.ledger.record().unwrap().acknowledged;
         let pauses = rows
             .windows(2)
@@ -57,6 +66,7 @@ impl<'a> Witness<'a> {
 
     /// Checks every row, and returns the database without its client.
     pub fn finish(self) -> Postgres<'a> {
+        println!("failed attempts:\n{}", self.ledger.failures().unwrap());
         println!(
             "{} acknowledged rows, none lost",
             self.ledger.audit().unwrap().acknowledged.len()

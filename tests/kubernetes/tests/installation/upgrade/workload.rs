@@ -39,8 +39,7 @@ impl<'a> Workload<'a> {
         ));
         self.database.assert_undisturbed(step);
         backup::wait_until_first_run_continues(self.lab);
-        let pause = self.database.longest_pause_since(self.step_began);
-        println!("{step}: longest pause {:.2} s, until {:.1}", pause.seconds, pause.ended);
+        println!("{step}: {}", self.database.describe_pauses_since(self.step_began));
         self.step_began = now();
     }
 

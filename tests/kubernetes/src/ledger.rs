@@ -43,6 +43,28 @@ while :; do
 done
 "#;
 
+/// Like [`LOOP`], but commits up to ten rows a second over one connection, and has no timeout. The time
+/// between two rows then includes neither the start of a client nor DNS. psql replies after the commit.
+const CONNECTED_LOOP: &str = r#"
+trap '' PIPE
+n=0
+while :; do
+  coproc psql "host=$1 user=postgres" -tAX -v ON_ERROR_STOP=1
+  while
+    n=$((n + 1))
+    at=$EPOCHREALTIME
+    echo "sent $n"
+    echo "insert into $0 values ($n);" >&"${COPROC[1]}" && read -r -u "${COPROC[0]}" _
+  do
+    echo "ack $n $at $EPOCHREALTIME"
+    sleep 0.1
+  done
+  echo "fail $n $at $EPOCHREALTIME no connection"
+  wait
+  sleep 0.1
+done
+"#;
+
 /// A client pod, and the table of the same name in the namespace's database.
 #[derive(Debug)]
 pub struct Ledger<'a> {
@@ -59,6 +81,8 @@ pub struct Server {
     /// The name to which clients connect.
     pub host: &'static str,
 }
+
+const PG_0: Server = Server { pod: "pg-0", host: "pg-0.pg" };
 
 /// A row that was acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -94,7 +118,15 @@ impl<'a> Ledger<'a> {
     /// # Errors
     /// If kubectl fails.
     pub fn start(cluster: &'a Fixture, namespace: &'a Namespace, node: &str) -> Result<Self> {
-        Self::of(Server { pod: "pg-0", host: "pg-0.pg" }, cluster, namespace, node, "ledger")
+        Self::of(PG_0, cluster, namespace, node, "ledger")
+    }
+
+    /// Like [`Self::start`], for a database that stays on its node. The client keeps one connection.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn connected(cluster: &'a Fixture, namespace: &'a Namespace, node: &str) -> Result<Self> {
+        Self::launch(CONNECTED_LOOP, PG_0, cluster, namespace, node, "ledger")
     }
 
     /// Like [`Self::start`], for another database than `pg-0`. `name` has lower-case letters and digits.

@@ -125,27 +125,6 @@ impl<'a> Postgres<'a> {
         Ok((began, at("ready to accept connections").context("no readiness message")?))
     }
 
-    /// Has the server log each statement that takes 0.1 s or longer, for [`Self::slowest_statement_since`].
-    ///
-    /// # Errors
-    /// If kubectl or psql fails.
-    pub fn log_slow_statements(&self, ordinal: u32) -> Result<()> {
-        self.sql(ordinal, "alter system set log_min_duration_statement = '100ms'")?;
-        self.sql(ordinal, "select pg_reload_conf()").map(drop)
-    }
-
-    /// The seconds that the slowest logged statement took with its commit, or 0 if none ended after
-    /// `time`. Unlike a client's times, this leaves out starting the client, DNS and connecting.
-    ///
-    /// # Errors
-    /// If kubectl fails.
-    pub fn slowest_statement_since(&self, ordinal: u32, time: f64) -> Result<f64> {
-        let log = self.log(ordinal)?;
-        let statements = log.lines().filter_map(SlowStatement::parse);
-        let recent = statements.filter(|statement| statement.ended > time);
-        Ok(recent.map(|statement| statement.seconds).fold(0.0, f64::max))
-    }
-
     /// The log of the pod's server, with a timestamp before each line.
     ///
     /// # Errors
@@ -167,23 +146,6 @@ impl<'a> Postgres<'a> {
     pub fn sql(&self, ordinal: u32, statement: &str) -> Result<String> {
         let psql = ["psql", "-U", "postgres", "-qtAX", "-v", "ON_ERROR_STOP=1", "-c", statement];
         self.exec(ordinal, &psql)
-    }
-}
-
-struct SlowStatement {
-    seconds: f64,
-    /// In seconds since 1970.
-    ended: f64,
-}
-
-impl SlowStatement {
-    /// Reads a line `TIME … duration: 123.456 ms …` of the server's log.
-    fn parse(line: &str) -> Option<Self> {
-        let (time, message) = line.split_once(' ')?;
-        let (_, duration) = message.split_once("duration: ")?;
-        let (milliseconds, _) = duration.split_once(" ms")?;
-        let milliseconds: f64 = milliseconds.parse().ok()?;
-        Some(Self { seconds: milliseconds / 1000.0, ended: seconds(time)? })
     }
 }
 

@@ -7,11 +7,16 @@ use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
 use serde_json::Value;
 
-/// The time between two commits, as the client saw it.
-struct Pause {
-    seconds: f64,
+/// Gives the database and its client a CPU request. Without one, they get almost no CPU time while
+/// other pods start, and their pauses say nothing about the volume.
+const CPU_REQUEST: &str = "{apiVersion: v1, kind: LimitRange, metadata: {name: cpu},
+  spec: {limits: [{type: Container, defaultRequest: {cpu: 200m}}]}}";
+
+/// The time between two commits.
+pub struct Pause {
+    pub seconds: f64,
     /// In seconds since 1970.
-    ended: f64,
+    pub ended: f64,
 }
 
 pub struct Witness<'a> {
@@ -26,9 +31,9 @@ impl<'a> Witness<'a> {
     }
 
     pub fn with(lab: &'a Lab, namespace: &'a Namespace, spec: &Spec) -> Self {
+        namespace.apply(CPU_REQUEST).unwrap();
         let postgres = Postgres::start(&lab.0, namespace, spec).unwrap();
-        postgres.log_slow_statements(0).unwrap();
-        let ledger = Ledger::start(&lab.0, namespace, &postgres.node(0).unwrap()).unwrap();
+        let ledger = Ledger::connected(&lab.0, namespace, &postgres.node(0).unwrap()).unwrap();
         Self { pod: postgres.pod(0).unwrap(), postgres, ledger }
     }
 
@@ -36,16 +41,8 @@ impl<'a> Witness<'a> {
         self.pod["spec"]["nodeName"].as_str().unwrap()
     }
 
-    /// Describes the longest waits after `time`. The server's is that for the volume. The client's
-    /// also includes starting `psql`, DNS and connecting.
-    pub fn describe_pauses_since(&self, time: f64) -> String {
-        let statement = self.postgres.slowest_statement_since(0, time).unwrap();
-        let Pause { seconds, ended } = self.longest_pause_since(time);
-        format!("slowest commit {statement:.2} s, longest pause {seconds:.2} s until {ended:.1}")
-    }
-
     /// The longest of the pauses that ended after `time`.
-    fn longest_pause_since(&self, time: f64) -> Pause {
+    pub fn longest_pause_since(&self, time: f64) -> Pause {
         let rows = self.ledger.record().unwrap().acknowledged;
         let pauses = rows
             .windows(2)
@@ -66,7 +63,6 @@ impl<'a> Witness<'a> {
 
     /// Checks every row, and returns the database without its client.
     pub fn finish(self) -> Postgres<'a> {
-        println!("failed attempts:\n{}", self.ledger.failures().unwrap());
         println!(
             "{} acknowledged rows, none lost",
             self.ledger.audit().unwrap().acknowledged.len()

@@ -39,7 +39,8 @@ impl<'a> Workload<'a> {
         ));
         self.database.assert_undisturbed(step);
         backup::wait_until_first_run_continues(self.lab);
-        println!("{step}: {}", self.database.describe_pauses_since(self.step_began));
+        let pause = self.database.longest_pause_since(self.step_began);
+        println!("{step}: longest pause {:.2} s, until {:.1}", pause.seconds, pause.ended);
         self.step_began = now();
     }
 

@@ -580,8 +580,6 @@ fn of_attachment(seen: &Observation, attachment: &Attachment) -> Option<Conditio
     if attachment.unrepairable_blocks > 0 {
         let volume = seen.volume(&attachment.volume_id);
         Some(volume.map_or(Condition::BlocksLost, damage::loss_condition))
-    } else if attachment.differing_blocks > 0 {
-        Some(Condition::ReplicasDiffer)
     } else if attachment.waiting_writes > 0 {
         Some(Condition::WritesBlocked)
     } else if !attachment.paused.is_empty() {

@@ -150,10 +150,13 @@ conditions! {
          lost blocks belong to deleted files, `fstrim` clears them. Instead of restoring, you can run \
          `holdfast volume accept-loss VOLUME`, which overwrites the lost blocks with zeros.";
     ReplicasDiffer, InDanger, "in-sync replicas differ",
-        "A scrub found different data on two replicas, and no checksum says which replica is right. \
-         The condition ends only after two steps: the volume is attached again, and `holdfast volume \
-         scrub` finds the replicas equal.",
-        "Back up the data. Then report the problem, and include an archive from `holdfast support`.";
+        "A disk cannot read a block even after Holdfast has rewritten it. Or two replicas have \
+         different data, and no checksum says which replica is right; those replicas become equal when \
+         the volume is attached again. The condition ends when `holdfast volume scrub` finds the \
+         replicas equal.",
+        "If `holdfast events` shows repeated `BlocksRepaired` for one pool, replace that disk, and scrub \
+         the volume. Otherwise back up the data, and report the problem with an archive from `holdfast \
+         support`.";
     VolumeFailed, InDanger, "all I/O fails until the volume is attached again",
         "The node to which the volume is attached was fenced, or the Holdfast daemons on that node \
          died. Or that node could reach neither the replicas nor the leader until the I/O timeout \

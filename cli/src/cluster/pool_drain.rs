@@ -101,7 +101,7 @@ fn wait_of<'v>(volume: &'v Volume, id: &str) -> Option<Wait<'v>> {
             "its old replica may have the last copy of a lost block; see `holdfast why`"
         }
         "" if is_replaced && volume.replicas_differ => {
-            "its replicas differ, so the old one is kept; see `holdfast why`"
+            "its replicas differ, so the old one is kept unless a scrub finds only that one damaged; see `holdfast why`"
         }
         "" if is_replaced => return Some(Wait::Release),
         "" if volume.replicas.iter().any(arrives) => return Some(Wait::Rebuild),

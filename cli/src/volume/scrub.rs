@@ -103,7 +103,10 @@ fn show(found: &CompareReplicasResponse, id: &str, output: Output) -> Result<()>
         ]);
         table
     })?;
-    anyhow::ensure!(found.different_blocks == 0, "the replicas of {id} differ");
+    anyhow::ensure!(
+        found.different_blocks == 0,
+        "the replicas of {id} differ; `holdfast why {id}` says what to do"
+    );
     if found.unrepairable_blocks == 0 {
         return Ok(());
     }

@@ -136,7 +136,7 @@ pub fn write_counted(
         "Bytes that were unreadable or corrupt on one replica and were rewritten from another.";
     text.each("volume_repaired_bytes_total", help, &engines, |e| e.repaired_blocks as f64 * BLOCK);
     let name = "volume_differing_bytes_total";
-    let help = "Bytes that differed between the in-sync replicas, although every replica could read \
-        them. They are counted in units of 64 KiB.";
+    let help = "Bytes that differed between the in-sync replicas, and that no repair has made \
+        equal. They are counted in units of 64 KiB.";
     text.each(name, help, &engines, |e| e.differing_blocks as f64 * COMPARED_BLOCK);
 }

@@ -209,7 +209,6 @@ fn worst_reason_sets_the_health_and_names_the_affected_objects() {
         (|s| s.cluster.volumes[0].lost_unlisted = true, InDanger, "not listed yet"),
         (|s| s.cluster.volumes[0].loss_suspected = true, Degraded, "may be lost"),
         (|s| s.cluster.volumes[0].replicas_differ = true, InDanger, "differ"),
-        (|s| report(s, 1).attachments[0].differing_blocks = 1, InDanger, "differ"),
         (|s| report(s, 1).attachments[0].unrepairable_blocks = 1, InDanger, "unreadable"),
         (|s| s.unbound = s.cluster.volumes.split_off(0), Degraded, "PersistentVolume: shop/"),
         (|s| s.cluster.volumes[0].rebuild_blocked = "n3".into(), Degraded, "held back (n3)"),

@@ -2,6 +2,7 @@
 
 use core::ops::Range;
 use core::time::Duration;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use thiserror::Error;
 use types::{
@@ -231,6 +232,9 @@ pub struct CompareResult {
     pub bytes: u64,
     /// The number of 64 KiB blocks in which any two replicas differ.
     pub different: u64,
+    /// The replicas that may be wrong in those blocks: each one whose repair has failed, or all of them if
+    /// no checksum says which is right.
+    pub doubted: BTreeSet<ReplicaId>,
     /// The number of replicas compared.
     pub replicas: u32,
     /// The number of 4 KiB blocks that were unreadable on one replica and were rewritten from
@@ -469,7 +473,7 @@ pub struct Status {
 pub struct ScrubStatus {
     /// Bytes of the volume that were read and checked on every in-sync replica.
     pub checked: u64,
-    /// The number of 64 KiB blocks that were readable on all replicas but differed.
+    /// The number of 64 KiB blocks that differed, and that no repair has made equal.
     pub different: u64,
     /// When the last complete pass over the volume ended.
     pub finished: Option<Instant>,

@@ -2,7 +2,10 @@
 //! (docs/internals/decisions/repair.md).
 
 use client::api::CreateVolumeRequest;
-use e2e::{TIMEOUT, TestLab, eventually, holdfast, in_sync, lab_with_disks};
+use e2e::{
+    Stamped, Stamper, TIMEOUT, TestLab, differing_blocks, eventually, holdfast, in_sync,
+    lab_with_disks,
+};
 use lab::disk::{self, BadSector};
 use lab::witness::Witness;
 use std::path::PathBuf;
@@ -21,7 +24,7 @@ impl Damaged {
     /// It has a replica on each of `nodes`. On the last one, reads of one block fail after `seconds`.
     async fn new(nodes: &[u64], seconds: u64) -> Self {
         let volume = Self::still_intact(nodes).await;
-        volume.add_bad_sector(*nodes.last().unwrap(), seconds);
+        volume.add_bad_sector(*nodes.last().unwrap(), BadSector::failing_after(seconds));
         volume
     }
 
@@ -41,8 +44,7 @@ impl Damaged {
         Self { lab, id, device }
     }
 
-    fn add_bad_sector(&self, node: u64, seconds: u64) {
-        let sector = BadSector::failing_after(seconds);
+    fn add_bad_sector(&self, node: u64, sector: BadSector) {
         let added = self.lab.add_bad_sectors(node, &WITNESS.stamp.to_le_bytes(), sector);
         assert_eq!(added.unwrap(), 1);
     }
@@ -76,7 +78,7 @@ async fn sector_that_is_unreadable_after_a_power_cut_of_all_nodes_is_repaired() 
     for node in 1..=3 {
         lab.cut_power(node, node).unwrap();
     }
-    volume.add_bad_sector(1, 2);
+    volume.add_bad_sector(1, BadSector::failing_after(2));
     for node in 1..=3 {
         lab.set_disk(node, disk::Mode::Healthy).unwrap();
         lab.start(node).unwrap();
@@ -110,4 +112,20 @@ async fn one_bad_sector_of_an_only_replica_costs_one_block() {
 #[ignore = "only in `make prove`"]
 async fn move_ends_although_a_sector_fails_after_20_seconds() {
     move_loses_one_block(20).await;
+}
+
+/// Under a writer, each read of the sector costs its replica its place in the ISR.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
+async fn sector_that_no_write_cures_is_reported_and_its_replica_can_be_moved() {
+    let volume = Damaged::still_intact(&[1, 2]).await;
+    volume.add_bad_sector(1, BadSector { curable: false, ..BadSector::failing_after(7) });
+    let writer = Stamper::start(&volume.device, 1, Stamped::default()).unwrap();
+    let client = volume.lab.local_client(1).unwrap().with_deadline(TIMEOUT);
+    assert_eq!(differing_blocks(&volume.lab, 1, &client, &volume.id, 2).await.unwrap(), 1);
+
+    let arguments = ["replica", "move", "data", "--from", "1", "--to", "3", "--wait", "180"];
+    block_in_place(|| holdfast(&volume.lab, &arguments)).unwrap();
+    assert_eq!(differing_blocks(&volume.lab, 1, &client, &volume.id, 2).await.unwrap(), 0);
+    writer.stop().unwrap().check(&volume.device).unwrap();
 }

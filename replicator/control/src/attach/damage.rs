@@ -145,15 +145,15 @@ pub(super) async fn record_comparison(node: &Node, volume: VolumeId, blocks: u64
     let replicas_differ = blocks > 0;
     if replicas_differ {
         let message = format!(
-            "in-sync replicas differ in {blocks} blocks of 64 KiB, and no checksum identifies \
-             the correct data"
+            "in-sync replicas differ in {blocks} blocks of 64 KiB: a disk has not kept a \
+             repair, or no checksum identifies the correct data"
         );
         node.events.local(EventKind::ReplicasDiffer, Some(volume), Some(record.epoch), &message);
         node.events.report(warning(
             volume,
             "ReplicasDiffer",
-            "The replicas differ in some blocks, and no checksum identifies the correct one. \
-             Have the application check its data",
+            "The replicas differ in some blocks: a disk has not kept a repair, or no checksum \
+             identifies the correct data. Have the application check its data",
         ));
     }
     if replicas_differ == record.losses.replicas_differ {

@@ -134,6 +134,7 @@ fn block_that_three_repairs_do_not_cure_counts_as_different() {
     let result = CompareResult {
         bytes: REGION,
         different: 2,
+        doubted: [replica_id(1)].into(),
         replicas: 2,
         repaired: 9,
         ..Default::default()
@@ -145,6 +146,19 @@ fn block_that_three_repairs_do_not_cure_counts_as_different() {
     assert!(script.outputs.ends_with(&expected), "{:?}", script.outputs);
     let status = script.engine.status().scrub;
     assert_eq!((status.checked, status.different, status.finished), (REGION, 2, None));
+}
+
+#[test]
+fn all_replicas_are_doubted_if_no_checksum_says_which_is_right() {
+    let mut script = Script::active(config(2));
+    let mut blocks = vec![Block::Shared; (REGION / BLOCK) as usize];
+    blocks[16] = Block::Verified(wire::Digest { crc: 1, hash: 1 });
+    script.replicas[1].answer(kind!(Check), Reply::Blocks(blocks));
+    script.step(Input::Compare { ticket: 1, bytes: REGION..2 * REGION });
+    let Some(Output::Compared { result: Some(result), .. }) = script.outputs.last() else {
+        panic!("{:?}", script.outputs)
+    };
+    assert_eq!(result.doubted, [replica_id(0), replica_id(1)].into());
 }
 
 /// Batches are at least 500 ms apart, unless they would then have more than 64 regions.

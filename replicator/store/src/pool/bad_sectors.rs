@@ -1,8 +1,8 @@
 //! The blocks that the disk has failed to read (docs/internals/decisions/repair.md).
 //!
 //! A disk may retry a bad sector for 30 s, and serve nothing else meanwhile. So a failure is remembered,
-//! and answers later reads of the block. It expires, because the sector may become readable again, and a
-//! write to the block ends it at once.
+//! and answers later reads of the block. It expires, because the sector may become readable again. A write
+//! to the block ends it at once, unless an earlier write has failed to cure the sector.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,6 +21,29 @@ const MAX_BLOCKS: usize = 1 << 16;
 struct Failure {
     errno: i32,
     expires: Instant,
+    cure: Cure,
+}
+
+/// What writes have done for a bad sector.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cure {
+    Untried,
+    /// It was written after the failure, so the next read asks the disk.
+    Tried,
+    /// It has failed again soon after a write. Reading it after each further repair would stall the disk
+    /// without end.
+    Failed,
+}
+
+impl Failure {
+    /// Whether another failure, of a read that `began` then, shows that writes do not cure the sector.
+    fn outlasts_writes(&self, began: Instant) -> bool {
+        match self.cure {
+            Cure::Untried => false,
+            Cure::Tried => began < self.expires,
+            Cure::Failed => true,
+        }
+    }
 }
 
 /// A block stays listed after its failure has expired, until it has been read.
@@ -45,16 +68,19 @@ impl BadSectors {
     /// The errno of the block at this pool offset, unless the disk has to be asked.
     pub(super) fn errno(&self, offset: u64, now: Instant) -> Option<i32> {
         let failure = self.blocks.get(&offset)?;
-        (now < failure.expires).then_some(failure.errno)
+        (now < failure.expires && failure.cure != Cure::Tried).then_some(failure.errno)
     }
 
     /// The read of the block at this pool offset, which `began` then, has failed `now`.
     pub(super) fn failed(&mut self, offset: u64, errno: i32, began: Instant, now: Instant) {
         let extended = self.horizon.max(now).after(now.since(began) * MEMORY_FACTOR);
         self.horizon = extended.min(now.after(MAX_MEMORY));
-        if self.blocks.len() < MAX_BLOCKS || self.blocks.contains_key(&offset) {
-            self.blocks.insert(offset, Failure { errno, expires: self.horizon });
-        }
+        let cure = match self.blocks.get(&offset) {
+            None if self.blocks.len() >= MAX_BLOCKS => return,
+            Some(earlier) if earlier.outlasts_writes(began) => Cure::Failed,
+            _ => Cure::Untried,
+        };
+        self.blocks.insert(offset, Failure { errno, expires: self.horizon, cure });
     }
 
     /// The block at this pool offset has been read.
@@ -65,7 +91,9 @@ impl BadSectors {
     /// A write to this span has ended, which usually cures a bad sector.
     pub(super) fn written(&mut self, span: Span) {
         for (_, failure) in self.blocks.range_mut(span.range()) {
-            failure.expires = Instant::default();
+            if failure.cure == Cure::Untried {
+                failure.cure = Cure::Tried;
+            }
         }
     }
 }

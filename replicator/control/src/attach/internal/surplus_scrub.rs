@@ -80,7 +80,8 @@ enum Step {
     /// The scrub continues at this offset in bytes.
     Next(u64),
     Done,
-    /// A repair has failed, or no checksum says which replica is right. All of them are needed.
+    /// The repair of a replica that stays has failed, or no checksum says which replica is right. All of
+    /// them are needed.
     ReplicasDiffer,
 }
 
@@ -92,7 +93,8 @@ async fn step(attacher: &Attacher, record: &Volume, offset: u64) -> Result<Step,
     if (result.replicas as usize) < record.isr.len() {
         return Err(Status::aborted("a replica has left the ISR"));
     }
-    if result.different > 0 {
+    // A disk whose bad sector cannot be repaired must not keep its own replica from being moved.
+    if !result.doubted.iter().all(|replica| is_leaving(record, replica)) {
         return Ok(Step::ReplicasDiffer);
     }
     // The record of a loss is what keeps a replica outside the ISR once the scrub has ended.
@@ -107,4 +109,8 @@ async fn step(attacher: &Attacher, record: &Volume, offset: u64) -> Result<Step,
     let command = Command::Scrubbed { volume, epoch, isr_version };
     attacher.node.proposer.propose(command, COMMAND_TIMEOUT).await?;
     Ok(Step::Done)
+}
+
+fn is_leaving(record: &Volume, replica: &ReplicaId) -> bool {
+    record.replicas.get(replica).is_some_and(|entry| entry.leaving)
 }

@@ -198,7 +198,7 @@ impl Checks {
 
     /// Records and reports a check that has covered all versions of its region.
     fn completed(&mut self, core: &mut Core, cause: Cause, check: &RegionCheck) {
-        let Tally { repaired, different, lost } = &check.tally;
+        let Tally { repaired, different, doubted, lost } = &check.tally;
         let region = check.region();
         for member in check.members() {
             core.set_verified(member, region);
@@ -218,6 +218,7 @@ impl Checks {
             result.bytes += check.bytes().end - check.bytes().start;
             result.repaired += repaired.values().sum::<u64>();
             result.different += different;
+            result.doubted.extend(doubted.iter().map(|member| core.member(*member).spec.replica));
             result.add_lost(lost);
             // A comparison on demand reports its findings once, in its result.
             if !is_background(*ticket) {

@@ -49,6 +49,8 @@ pub(super) struct Tally {
     pub repaired: BTreeMap<usize, u64>,
     /// The 64 KiB blocks of the region that differ in any version.
     pub different: BTreeSet<u64>,
+    /// The members that may be wrong in those blocks.
+    pub doubted: BTreeSet<usize>,
     pub lost: Vec<LostBlocks>,
 }
 
@@ -218,9 +220,7 @@ impl RegionCheck {
         if !findings.checksums.is_empty() {
             return Next::Abort;
         }
-        let unrepaired = findings.repairs.iter().map(|repair| repair.block);
-        let different = findings.different.into_iter().chain(unrepaired);
-        self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
+        self.count_differences(&findings);
         if !findings.unverified.is_empty() {
             return self.trust(core, findings.unverified);
         }
@@ -230,6 +230,19 @@ impl RegionCheck {
         let Some(checked) = self.snapshots.pop_front() else { return Next::Done };
         self.base = Some(checked.snapshot);
         self.begin_version(core)
+    }
+
+    /// Counts the blocks for which no checksum decides, and those whose repairs have failed.
+    fn count_differences(&mut self, findings: &Findings) {
+        let unrepaired = findings.repairs.iter().map(|repair| repair.block);
+        let different = findings.different.iter().copied().chain(unrepaired);
+        self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
+        for repair in &findings.repairs {
+            self.tally.doubted.extend(repair.targets.iter());
+        }
+        if !findings.different.is_empty() {
+            self.tally.doubted.extend(self.reports.iter().map(|report| report.member));
+        }
     }
 
     /// Continues after a member has replied that the current snapshot or the base no longer exists.

@@ -100,6 +100,29 @@ fn a_sector_that_recovers_is_read_again() {
     assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
 }
 
+/// A check reads a block back after its repair, and a resync after its copy. Each slow failure costs the
+/// replica its place in the ISR, after which both would begin again.
+#[test]
+fn a_sector_that_fails_again_after_a_write_is_not_read_after_each_further_write() {
+    let (mut node, session) = with_bad_blocks(&[3]);
+    let offset = stored(&node, None, 3);
+    assert_eq!(node.ask(session, read(3)), READ_ERROR);
+    for _ in 0..3 {
+        assert_eq!(node.ask(session, repair(None, 3, 1)), Reply::Done);
+        node.fail_reads_of(offset);
+        assert_eq!(damaged_in(node.ask(session, request(None, None, false))), [3]);
+        assert_eq!(node.write(session, 3 * BLOCK, filled(BLOCK, 1), 1), Reply::Done);
+        node.fail_reads_of(offset);
+        assert_eq!(node.ask(session, read(3)), READ_ERROR);
+    }
+    assert_eq!(node.failed_requests, 3);
+
+    // The sector still gets each write, and is read again once its failures have expired.
+    assert_eq!(node.ask(session, repair(None, 3, 1)), Reply::Done);
+    node.pass(600_000);
+    assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
+}
+
 #[test]
 fn a_late_error_says_nothing_about_a_block_that_was_written_meanwhile() {
     let (mut node, session) = with_bad_blocks(&[3]);

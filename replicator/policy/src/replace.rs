@@ -29,7 +29,7 @@ use metadata::{
     Attachment, Command, Location, NewReplica, NodeStatus, PoolClass, PoolMode, Replica,
     ReplicaState, State, Volume,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use types::{Epoch, Instant, IsrVersion, NodeId, ReplicaId, VolumeId};
 
 /// How long each node or pool has been unavailable, as observed by the current leader (R6).
@@ -232,6 +232,14 @@ pub fn awaits_scrub(state: &State, volume: &Volume) -> bool {
     let repl = volume.repl as usize;
     let kept = view.replicas().filter(|replica| state.may_have_last_copy(volume, replica));
     volume.needs_scrub && view.staying() >= repl && kept.count() > repl
+}
+
+/// Whether the surplus replicas of `volume` are still needed, because a scrub has left the `doubted` replicas
+/// wrong. One that is leaving does not count: a bad sector that cannot be repaired must not keep its own
+/// replica from being moved.
+#[must_use]
+pub fn doubt_keeps_surplus(volume: &Volume, doubted: &BTreeSet<ReplicaId>) -> bool {
+    !doubted.iter().all(|id| volume.replicas.get(id).is_some_and(|replica| replica.leaving))
 }
 
 /// How well a pool suits the replicas of a volume. Greater is better, and the first field decides.

@@ -5,7 +5,7 @@ use super::scrub::{SCRUB_STEP, compare_alone};
 use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use core::time::Duration;
 use metadata::{Attachment, Command, Volume};
-use policy::replace::awaits_scrub;
+use policy::replace::{awaits_scrub, doubt_keeps_surplus};
 use runtime::{JoinSet, sleep};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -93,8 +93,7 @@ async fn step(attacher: &Attacher, record: &Volume, offset: u64) -> Result<Step,
     if (result.replicas as usize) < record.isr.len() {
         return Err(Status::aborted("a replica has left the ISR"));
     }
-    // A disk whose bad sector cannot be repaired must not keep its own replica from being moved.
-    if !result.doubted.iter().all(|replica| is_leaving(record, replica)) {
+    if doubt_keeps_surplus(record, &result.doubted) {
         return Ok(Step::ReplicasDiffer);
     }
     // The record of a loss is what keeps a replica outside the ISR once the scrub has ended.
@@ -109,8 +108,4 @@ async fn step(attacher: &Attacher, record: &Volume, offset: u64) -> Result<Step,
     let command = Command::Scrubbed { volume, epoch, isr_version };
     attacher.node.proposer.propose(command, COMMAND_TIMEOUT).await?;
     Ok(Step::Done)
-}
-
-fn is_leaving(record: &Volume, replica: &ReplicaId) -> bool {
-    record.replicas.get(replica).is_some_and(|entry| entry.leaving)
 }

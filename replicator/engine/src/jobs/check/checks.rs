@@ -218,7 +218,7 @@ impl Checks {
             result.bytes += check.bytes().end - check.bytes().start;
             result.repaired += repaired.values().sum::<u64>();
             result.different += different;
-            result.doubted.extend(doubted.iter().map(|member| core.member(*member).spec.replica));
+            result.doubted.extend(doubted.iter().map(|member| core.member(member).spec.replica));
             result.add_lost(lost);
             // A comparison on demand reports its findings once, in its result.
             if !is_background(*ticket) {

@@ -50,7 +50,7 @@ pub(super) struct Tally {
     /// The 64 KiB blocks of the region that differ in any version.
     pub different: BTreeSet<u64>,
     /// The members that may be wrong in those blocks.
-    pub doubted: BTreeSet<usize>,
+    pub doubted: Mask,
     pub lost: Vec<LostBlocks>,
 }
 
@@ -238,10 +238,12 @@ impl RegionCheck {
         let different = findings.different.iter().copied().chain(unrepaired);
         self.tally.different.extend(different.map(|block| block as u64 * BLOCK / HASH_BLOCK));
         for repair in &findings.repairs {
-            self.tally.doubted.extend(repair.targets.iter());
+            self.tally.doubted = self.tally.doubted.with(repair.targets);
         }
         if !findings.different.is_empty() {
-            self.tally.doubted.extend(self.reports.iter().map(|report| report.member));
+            for report in &self.reports {
+                self.tally.doubted.add(report.member);
+            }
         }
     }
 

@@ -51,6 +51,17 @@ fn surplus_waits_for_a_scrub_only_if_enough_replicas_stay_and_more_may_have_a_la
 }
 
 #[test]
+fn surplus_is_kept_while_a_replica_that_stays_is_doubted() {
+    let cluster = changed(&[move_first]);
+    let volume = cluster.record();
+    for (nodes, expected) in [(&[][..], false), (&[1], false), (&[2], true), (&[1, 2], true)] {
+        let doubted = volume.replicas.values().filter(|replica| nodes.contains(&replica.node.0));
+        let doubted = doubted.map(|replica| replica.replica).collect();
+        assert_eq!(doubt_keeps_surplus(volume, &doubted), expected, "nodes {nodes:?}");
+    }
+}
+
+#[test]
 fn offline_rebuild_is_done_when_no_replica_can_use_its_engine() {
     let delete: Change =
         |cluster| cluster.edit(|volume| volume.lifecycle = metadata::Lifecycle::Deleting);

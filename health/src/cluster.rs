@@ -25,6 +25,10 @@ const REPAIR_NETWORK: &str = "Enough voters are running. Repair the network betw
 const CHECK_AGAIN: &str = "A node still knows a leader, which may only be slow or unreachable from here. Check again, \
     and use `--timeout` to wait longer.";
 
+/// Replaces the advice to drain the pool of a bad disk, once that has been done.
+const REMOVE_POOL: &str =
+    "The pool on this disk is drained. Run `holdfast pool remove NODE PATH`, and replace the disk.";
+
 impl Finding {
     /// It has no `node`, because the job's source may be at fault as well as its target.
     pub(crate) fn of_stalled_job(job: &StalledJob) -> Self {
@@ -332,7 +336,7 @@ fn unmoved_pods(seen: &Observation, node: &Node) -> Option<(Condition, String)> 
     let claims = abridged(volumes.into_iter().map(label));
     Some((
         Condition::PodsNotMoved,
-        format!("the pods of {claims} were not moved off {}", node.name),
+        format!("the pods of {claims} were on {}, and do not run elsewhere yet", node.name),
     ))
 }
 
@@ -427,9 +431,21 @@ fn of_pools(seen: &Observation, node: &Node) -> Vec<Finding> {
     findings
 }
 
-fn about_pool(finding: Finding, node: &Node, pool: &Pool) -> Finding {
+fn about_pool(mut finding: Finding, node: &Node, pool: &Pool) -> Finding {
+    use Condition::{DiskSlow, DiskStalled, DiskUnreliable};
+    if matches!(finding.condition, DiskSlow | DiskStalled | DiskUnreliable)
+        && is_drained(node, pool)
+    {
+        finding.next = REMOVE_POOL.to_owned();
+    }
     let path = if pool.found_at.is_empty() { &pool.path } else { &pool.found_at };
     Finding { pool: Some(pool.pool_id.clone()), ..finding.on(node).naming("PATH", path) }
+}
+
+/// Only the leader's list of the pools of `node` counts their replicas.
+fn is_drained(node: &Node, pool: &Pool) -> bool {
+    let listed = node.pools.iter().find(|listed| listed.pool_id == pool.pool_id);
+    listed.is_some_and(|listed| listed.mode() == PoolMode::Draining && listed.replica_count == 0)
 }
 
 fn of_pool(name: &str, pool: &Pool) -> Option<(Condition, String)> {

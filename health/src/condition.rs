@@ -277,10 +277,10 @@ conditions! {
         "Start NODE or its replicator, repair its network, or put its disk into a new node. If the node \
          and its disk are gone permanently, run `holdfast node remove NODE --force`.";
     PodsNotMoved, Degraded, "a node is down and its pods were not moved",
-        "The pods are still on the node that is down, although another node could serve their \
-         volumes. A pod is not moved if it is pinned to its node, belongs to no workload, or is still \
-         waiting for its failover delay. If none of these applies, Holdfast's failover controller is \
-         not working.",
+        "The pods do not run on another node yet, although one could serve their volumes. A pod is \
+         not moved if it is pinned to its node, belongs to no workload, or is still waiting for its \
+         failover delay. Its replacement may also still be starting. If none of these applies, \
+         Holdfast's failover controller is not working.",
         "If this lasts for more than a few seconds, run `holdfast why` with the name of the pod's \
          claim. Also read the log of the container `controller` in the `holdfast-controller` pods.";
     NodeRejoining, Degraded, "a node is rejoining",

@@ -66,7 +66,9 @@ pub async fn preflight(
         locally(arguments)?
     } else {
         let kubectl = options.kubernetes().ok().flatten().context(
-            "`holdfast preflight` needs a kubeconfig and no endpoints; to check this machine, pass --local",
+            "`holdfast preflight` checks the nodes of a Kubernetes cluster, and has none to ask. Pass \
+             --kubeconfig or set KUBECONFIG, and leave out --endpoints and HOLDFAST_ENDPOINTS. To check \
+             this machine instead, pass --local",
         )?;
         failover_time =
             Some(control_plane::failover_time(&kubectl, FailureTimeout::DEFAULT.0).await);

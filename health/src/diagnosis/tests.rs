@@ -6,7 +6,8 @@ use crate::Condition::{self, *};
 use crate::kubernetes::{DRIVER, LogTail};
 use crate::testing::{healthy, report, silence, take_down};
 use client::api::{
-    Event, Latency, Link, PoolState, ReplicaProgress, ReplicaRole, ReplicaStatus, Tls, VolumeState,
+    Event, Latency, Link, Pool, PoolMode, PoolState, ReplicaProgress, ReplicaRole, ReplicaStatus,
+    Tls, VolumeState,
 };
 use serde_json::{Value, json};
 use types::ErrorCode;
@@ -120,6 +121,15 @@ fn disk_has_stalled(world: &mut World) {
         Some(Latency { stalled_us: 15_000_000, ..Latency::default() });
 }
 
+fn draining_disk_hangs(world: &mut World, replica_count: u64) {
+    let pool = &mut report(&mut world.seen, 3).pools[0];
+    pool.path = "/dev/sdb".into();
+    pool.latency = Some(Latency { waiting_us: 7_000_000, ..Latency::default() });
+    pool.set_mode(PoolMode::Draining);
+    let listed = Pool { replica_count, ..pool.clone() };
+    world.seen.cluster.nodes[2].pools = vec![listed];
+}
+
 fn disk_has_another_name(world: &mut World) {
     world.seen.cluster.volumes[0].replicas.truncate(1);
     world.seen.cluster.volumes[0].replicas[0].set_status(ReplicaStatus::Down);
@@ -217,6 +227,8 @@ const ROWS: &[Row] = &[
     row(all_certificates_expired, CertificateInvalid, "n1 expired 30 days ago", "start the CA"),
     row(clock_is_months_ahead, ClockWrong, "n2 is 90 days ahead", "Set the clock of n2"),
     row(disk_has_stalled, DiskStalled, "n2 stalled for 15.0 s", "kernel log on n2"),
+    row(|world| draining_disk_hangs(world, 1), DiskStalled, "for 7.0 s", "pool drain n3 /dev/sdb"),
+    row(|world| draining_disk_hangs(world, 0), DiskStalled, "for 7.0 s", "pool remove n3 /dev/sdb"),
     row(disk_has_another_name, PoolMoved, "now at /dev/sdc", "`holdfast pool add n1 /dev/sdc`"),
     row(data_directories_are_empty, DataMissing, "n2 has neither", "are mounted"),
     row(node_is_not_selected, NodePodMissing, "n2 is ready in Kubernetes", "describe node n2"),

@@ -2,7 +2,7 @@
 //!
 //! A disk may retry a bad sector for 30 s, and serve nothing else meanwhile. So a failure is remembered,
 //! and answers later reads of the block. It expires, because the sector may become readable again. A write
-//! to the block ends it at once, unless an earlier write has failed to cure the sector.
+//! to the block ends it at once, unless several writes have failed to cure the sector.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,32 +16,29 @@ use crate::format::span::Span;
 const MEMORY_FACTOR: u32 = 15;
 const MAX_MEMORY: Duration = Duration::from_secs(3600);
 const MAX_BLOCKS: usize = 1 << 16;
+/// After this many, writes no longer end a failure: a read after each further repair would stall the disk
+/// without end. With fewer than the repairs of one check, a passing error would be reported as a difference.
+const MAX_FAILED_CURES: u8 = 3;
 
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     errno: i32,
     expires: Instant,
-    cure: Cure,
-}
-
-/// What writes have done for a bad sector.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cure {
-    Untried,
     /// It was written after the failure, so the next read asks the disk.
-    Tried,
-    /// It has failed again soon after a write. Reading it after each further repair would stall the disk
-    /// without end.
-    Failed,
+    is_written: bool,
+    /// How many writes in a row were soon followed by another failure.
+    failed_cures: u8,
 }
 
 impl Failure {
-    /// Whether another failure, of a read that `began` then, shows that writes do not cure the sector.
-    fn outlasts_writes(&self, began: Instant) -> bool {
-        match self.cure {
-            Cure::Untried => false,
-            Cure::Tried => began < self.expires,
-            Cure::Failed => true,
+    /// The count of failed cures after another failure, of a read that `began` then.
+    fn failed_cures_after(&self, began: Instant) -> u8 {
+        if !self.is_written {
+            self.failed_cures
+        } else if began < self.expires {
+            self.failed_cures + 1
+        } else {
+            0
         }
     }
 }
@@ -68,19 +65,20 @@ impl BadSectors {
     /// The errno of the block at this pool offset, unless the disk has to be asked.
     pub(super) fn errno(&self, offset: u64, now: Instant) -> Option<i32> {
         let failure = self.blocks.get(&offset)?;
-        (now < failure.expires && failure.cure != Cure::Tried).then_some(failure.errno)
+        (now < failure.expires && !failure.is_written).then_some(failure.errno)
     }
 
     /// The read of the block at this pool offset, which `began` then, has failed `now`.
     pub(super) fn failed(&mut self, offset: u64, errno: i32, began: Instant, now: Instant) {
         let extended = self.horizon.max(now).after(now.since(began) * MEMORY_FACTOR);
         self.horizon = extended.min(now.after(MAX_MEMORY));
-        let cure = match self.blocks.get(&offset) {
+        let failed_cures = match self.blocks.get(&offset) {
+            Some(earlier) => earlier.failed_cures_after(began),
             None if self.blocks.len() >= MAX_BLOCKS => return,
-            Some(earlier) if earlier.outlasts_writes(began) => Cure::Failed,
-            _ => Cure::Untried,
+            None => 0,
         };
-        self.blocks.insert(offset, Failure { errno, expires: self.horizon, cure });
+        let failure = Failure { errno, expires: self.horizon, is_written: false, failed_cures };
+        self.blocks.insert(offset, failure);
     }
 
     /// The block at this pool offset has been read.
@@ -91,9 +89,7 @@ impl BadSectors {
     /// A write to this span has ended, which usually cures a bad sector.
     pub(super) fn written(&mut self, span: Span) {
         for (_, failure) in self.blocks.range_mut(span.range()) {
-            if failure.cure == Cure::Untried {
-                failure.cure = Cure::Tried;
-            }
+            failure.is_written = failure.failed_cures < MAX_FAILED_CURES;
         }
     }
 }

@@ -100,10 +100,23 @@ fn a_sector_that_recovers_is_read_again() {
     assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
 }
 
+/// A check repairs a block three times before it reports a difference (simulator seeds 556, 1511 and 2036).
+#[test]
+fn a_sector_that_only_the_third_repair_cures_is_readable_at_once() {
+    let (mut node, session) = with_bad_blocks(&[3]);
+    let offset = stored(&node, None, 3);
+    for _ in 0..3 {
+        node.fail_reads_of(offset);
+        assert_eq!(damaged_in(node.ask(session, request(None, None, false))), [3]);
+        assert_eq!(node.ask(session, repair(None, 3, 1)), Reply::Done);
+    }
+    assert_eq!(damaged_in(node.ask(session, request(None, None, false))), []);
+}
+
 /// A check reads a block back after its repair, and a resync after its copy. Each slow failure costs the
 /// replica its place in the ISR, after which both would begin again.
 #[test]
-fn a_sector_that_fails_again_after_a_write_is_not_read_after_each_further_write() {
+fn a_sector_that_three_writes_do_not_cure_is_not_read_after_each_further_write() {
     let (mut node, session) = with_bad_blocks(&[3]);
     let offset = stored(&node, None, 3);
     assert_eq!(node.ask(session, read(3)), READ_ERROR);
@@ -115,11 +128,12 @@ fn a_sector_that_fails_again_after_a_write_is_not_read_after_each_further_write(
         node.fail_reads_of(offset);
         assert_eq!(node.ask(session, read(3)), READ_ERROR);
     }
-    assert_eq!(node.failed_requests, 3);
+    // Two reads find the sector, and one follows each of the first three writes.
+    assert_eq!(node.failed_requests, 5);
 
     // The sector still gets each write, and is read again once its failures have expired.
     assert_eq!(node.ask(session, repair(None, 3, 1)), Reply::Done);
-    node.pass(600_000);
+    node.pass(1_200_000);
     assert_eq!(node.read(session, 0, MIB as u32), filled(MIB, 1));
 }
 

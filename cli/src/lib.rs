@@ -40,8 +40,9 @@ const IN_A_POD: &str = "In a node's pod, `holdfast` has only the permissions of 
 /// Sets up logging (filtered by `HOLDFAST_LOG`), runs `program`, and prints its error, if any, to
 /// standard error. Returns the exit status.
 pub async fn report(program: impl Future<Output = anyhow::Result<ExitCode>>) -> ExitCode {
+    // jiff warns that the image has no time zone database, which no command needs.
     let filter = EnvFilter::try_from_env("HOLDFAST_LOG")
-        .unwrap_or_else(|_| EnvFilter::new("warn,rustic_core=off"));
+        .unwrap_or_else(|_| EnvFilter::new("warn,rustic_core=off,jiff=error"));
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::IsTerminal::is_terminal(&io::stderr()))

@@ -70,6 +70,13 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
     round_trip(&site);
     assert!(site.sh("holdfast status || true").contains("backed up: 1 of 1"));
 
+    // As in the image, which has no time zone database.
+    let without_zones = site.sh(
+        "unshare --mount sh -ec '[ ! -d /usr/share/zoneinfo ] || mount -t tmpfs none /usr/share/zoneinfo
+         holdfast backup list' 2>&1",
+    );
+    assert!(!without_zones.contains("WARN"), "{without_zones}");
+
     let state = "find target -printf '%p %T@\n'; holdfast --json snapshot list | jq length";
     let before = site.sh(state);
     site.refused("holdfast backup create db --key-file <(echo wrong)", "key: ");

@@ -303,6 +303,13 @@ async fn detached_volume_is_scrubbed_by_one_node_without_a_request() {
     })
     .await;
     assert_eq!(one.get_volume(&other.volume_id).await.unwrap().epoch, other.epoch);
+
+    // A requested scrub displaces one that has just begun, which takes only milliseconds here.
+    let two = cluster.client(2);
+    let epoch = two.get_volume(&id).await.unwrap().epoch;
+    let next_scrub = async { while two.get_volume(&id).await.unwrap().epoch == epoch {} };
+    tokio::time::timeout(Duration::from_secs(120), next_scrub).await.unwrap();
+    assert_eq!(two.compare_replicas(&id).await.unwrap().unrepairable_blocks, 1);
     stop.send(true).unwrap();
     daemon.await.unwrap().unwrap();
 }

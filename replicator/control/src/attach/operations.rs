@@ -32,14 +32,23 @@ impl Operations {
         &self,
         volume: VolumeId,
     ) -> Result<Operation, Status> {
+        self.begin_as_after_background(volume, Origin::Request).await
+    }
+
+    /// Like [`Self::begin_after_background`], for an operation of any origin.
+    pub(super) async fn begin_as_after_background(
+        &self,
+        volume: VolumeId,
+        origin: Origin,
+    ) -> Result<Operation, Status> {
         let deadline = Instant::now() + BACKGROUND_WAIT_TIMEOUT;
         loop {
             let mut freed = core::pin::pin!(self.0.freed.notified());
             // Register first, so that an operation that ends from now on is not missed.
             freed.as_mut().enable();
-            match self.begin_as(volume, Origin::Request) {
+            match self.begin_as(volume, origin) {
                 Ok(operation) => return Ok(operation),
-                Err(Origin::Internal) => {
+                Err(Origin::Internal | Origin::Patrol) => {
                     self.want(volume);
                     if timeout_at(deadline, freed).await.is_err() {
                         return Err(in_flight(volume));
@@ -95,6 +104,8 @@ pub(super) enum Origin {
     Request,
     /// A snapshot, revert or offline rebuild. Requests wait for it to end.
     Internal,
+    /// Like `Internal`, but its engine may stop at any time, so a requested scrub does not share it.
+    Patrol,
     /// Resuming a device of the previous daemon (R14), which may be in use.
     Takeover,
 }
@@ -165,9 +176,12 @@ mod tests {
     #[tokio::test]
     async fn request_waits_only_for_internal_work_and_asks_it_to_end() {
         let volume = VolumeId::default();
-        for (origin, waits) in
-            [(Origin::Internal, true), (Origin::Request, false), (Origin::Takeover, false)]
-        {
+        for (origin, waits) in [
+            (Origin::Internal, true),
+            (Origin::Patrol, true),
+            (Origin::Request, false),
+            (Origin::Takeover, false),
+        ] {
             let operations = Operations::default();
             let running = operations.begin_as(volume, origin).expect("the volume is free");
             let mut request = Box::pin(operations.begin_after_background(volume));

@@ -8,6 +8,7 @@
 
 use super::scrub::{OnLoss, SCRUB_STEP, compare, while_detached};
 use crate::attach::damage;
+use crate::attach::operations::{Origin, in_flight};
 use crate::attach::part::Attacher;
 use crate::pools::statistics;
 use core::ops::Range;
@@ -210,7 +211,10 @@ async fn check(
         }
         Ok(())
     };
-    let result = while_detached(attacher, volume, work).await;
+    let result = match attacher.operations.begin_as(volume, Origin::Patrol) {
+        Ok(operation) => while_detached(attacher, volume, operation, work).await,
+        Err(_) => Err(in_flight(volume)),
+    };
     known.idle_since = Instant::now();
     result
 }

@@ -1,9 +1,9 @@
 //! Scrubs a volume on request, whether it is attached or not.
 
 use super::accept_loss;
-use super::attachment::{Internal, internally};
+use super::attachment::Internal;
 use crate::attach::damage;
-use crate::attach::operations::run_to_completion;
+use crate::attach::operations::{Operation, Origin, run_to_completion};
 use crate::attach::part::Attacher;
 use crate::node::Node;
 use crate::status::data_status;
@@ -37,10 +37,13 @@ pub(crate) async fn scrub(
     let attacher = Arc::clone(attacher);
     run_to_completion("the scrub", async move {
         let work = compare(&attacher, volume, 0..u64::MAX, on_loss);
-        if attacher.attachments.get(volume).is_some() {
+        let is_patrolled = attacher.operations.running(volume) == Some(Origin::Patrol);
+        if attacher.attachments.get(volume).is_some() && !is_patrolled {
             return work.await;
         }
-        while_detached(&attacher, volume, work).await
+        let operation =
+            attacher.operations.begin_as_after_background(volume, Origin::Internal).await?;
+        while_detached(&attacher, volume, operation, work).await
     })
     .await
 }
@@ -49,6 +52,7 @@ pub(crate) async fn scrub(
 pub(super) async fn while_detached<T>(
     attacher: &Attacher,
     volume: VolumeId,
+    operation: Operation,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
     let state = attacher.node.meta.state();
@@ -61,7 +65,7 @@ pub(super) async fn while_detached<T>(
             "volume {volume} is neither attached to this node nor detached"
         )));
     }
-    let internal = Internal::begin(attacher, volume, internally(attacher, volume)?).await?;
+    let internal = Internal::begin(attacher, volume, operation).await?;
     let result = tokio::select! {
         biased;
         result = work => result,

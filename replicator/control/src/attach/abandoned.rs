@@ -33,7 +33,7 @@ pub(super) async fn release_dead(attacher: Arc<Attacher>) {
         };
         for volume in &dead {
             // A running operation means that the attachment is alive, or is about to be replaced.
-            let Ok(_operation) = attacher.operations.begin_as(*volume, Origin::Internal) else {
+            let Ok(_operation) = attacher.operations.begin(*volume, Origin::Internal) else {
                 continue;
             };
             let state = node.meta.state();
@@ -76,7 +76,7 @@ pub(super) async fn end_migrations(attacher: Arc<Attacher>) {
             let is_abandoned = || !node.restarting() && attacher.attachments.role(volume).is_none();
             // Checked again under the lock, which an attach holds until the device exists.
             if is_abandoned()
-                && let Ok(_operation) = attacher.operations.begin_as(volume, Origin::Internal)
+                && let Ok(_operation) = attacher.operations.begin(volume, Origin::Internal)
                 && is_abandoned()
                 && let Err(status) = end::leave_migration(node, volume).await
             {

@@ -4,7 +4,7 @@
 use super::describe::describe;
 use super::device::{Device, Frontend};
 use super::keys::check_unlocked;
-use super::operations::run_to_completion;
+use super::operations::{Origin, run_to_completion};
 use super::part::{Attacher, COMMAND_TIMEOUT};
 use super::reclaim::request_yield;
 use super::state::{Attachment, Event, Role, State};
@@ -43,7 +43,7 @@ pub(super) async fn attach_now(
     frontend: Option<Frontend>,
     key: Option<DataKey>,
 ) -> Result<api::Attachment, Status> {
-    let operation = attacher.operations.begin_after_background(volume).await?;
+    let operation = attacher.operations.begin_after_background(volume, Origin::Request).await?;
     let attacher = Arc::clone(attacher);
     run_to_completion("the attach", async move {
         let _operation = operation;

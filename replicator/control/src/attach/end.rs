@@ -1,6 +1,6 @@
 //! Detaches healthy and failed attachments.
 
-use super::operations::run_to_completion;
+use super::operations::{Origin, run_to_completion};
 use super::part::{Attacher, COMMAND_TIMEOUT};
 use super::pause;
 use super::state::{self, Event, State};
@@ -33,7 +33,7 @@ pub(crate) async fn detach(
     volume: VolumeId,
     users: Users,
 ) -> Result<(), Status> {
-    let operation = attacher.operations.begin_after_background(volume).await?;
+    let operation = attacher.operations.begin_after_background(volume, Origin::Request).await?;
     let attacher = Arc::clone(attacher);
     run_to_completion("the detach", async move {
         let _operation = operation;

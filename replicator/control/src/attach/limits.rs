@@ -1,6 +1,7 @@
 //! Applies a volume's I/O limits to its engine. csi-node lifts them while it prepares the volume,
 //! because no other I/O is running then and a pod is waiting.
 
+use super::operations::Origin;
 use super::part::Attacher;
 use metadata::{Limits, Volume};
 use std::sync::PoisonError;
@@ -28,7 +29,7 @@ pub(crate) async fn lift_limits(
     volume: VolumeId,
     lifted: bool,
 ) -> Result<(), Status> {
-    let _operation = attacher.operations.begin_after_background(volume).await?;
+    let _operation = attacher.operations.begin_after_background(volume, Origin::Request).await?;
     let device = attacher.attachments.device(volume).ok_or_else(|| {
         Status::not_found(format!("volume {volume} is not attached to this node"))
     })?;

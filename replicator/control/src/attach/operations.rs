@@ -20,8 +20,8 @@ impl Operations {
     ///
     /// # Errors
     /// ABORTED while another one is in flight.
-    pub(super) fn begin(&self, volume: VolumeId) -> Result<Operation, Status> {
-        self.begin_as(volume, Origin::Request).map_err(|_| in_flight(volume))
+    pub(super) fn begin(&self, volume: VolumeId, origin: Origin) -> Result<Operation, Status> {
+        self.try_begin(volume, origin).map_err(|_| in_flight(volume))
     }
 
     /// Like [`Self::begin`], but first waits for a background operation on the volume to end.
@@ -31,14 +31,6 @@ impl Operations {
     pub(super) async fn begin_after_background(
         &self,
         volume: VolumeId,
-    ) -> Result<Operation, Status> {
-        self.begin_as_after_background(volume, Origin::Request).await
-    }
-
-    /// Like [`Self::begin_after_background`], for an operation of any origin.
-    pub(super) async fn begin_as_after_background(
-        &self,
-        volume: VolumeId,
         origin: Origin,
     ) -> Result<Operation, Status> {
         let deadline = Instant::now() + BACKGROUND_WAIT_TIMEOUT;
@@ -46,7 +38,7 @@ impl Operations {
             let mut freed = core::pin::pin!(self.0.freed.notified());
             // Register first, so that an operation that ends from now on is not missed.
             freed.as_mut().enable();
-            match self.begin_as(volume, origin) {
+            match self.try_begin(volume, origin) {
                 Ok(operation) => return Ok(operation),
                 Err(Origin::Internal | Origin::Patrol) => {
                     self.want(volume);
@@ -68,7 +60,7 @@ impl Operations {
     }
 
     /// Begins an operation, or returns the kind of the one in flight.
-    pub(super) fn begin_as(&self, volume: VolumeId, origin: Origin) -> Result<Operation, Origin> {
+    fn try_begin(&self, volume: VolumeId, origin: Origin) -> Result<Operation, Origin> {
         let mut volumes = self.0.volumes();
         if let Some(other) = volumes.get(&volume) {
             return Err(other.origin);
@@ -84,7 +76,7 @@ impl Operations {
             let mut freed = core::pin::pin!(self.0.freed.notified());
             // Register first, so that an operation that ends from now on is not missed.
             freed.as_mut().enable();
-            match self.begin_as(volume, Origin::Internal) {
+            match self.try_begin(volume, Origin::Internal) {
                 Ok(operation) => return operation,
                 Err(_) => freed.await,
             }
@@ -183,8 +175,8 @@ mod tests {
             (Origin::Takeover, false),
         ] {
             let operations = Operations::default();
-            let running = operations.begin_as(volume, origin).expect("the volume is free");
-            let mut request = Box::pin(operations.begin_after_background(volume));
+            let running = operations.try_begin(volume, origin).expect("the volume is free");
+            let mut request = Box::pin(operations.begin_after_background(volume, Origin::Request));
             let answer = request.as_mut().now_or_never();
             assert_eq!(running.wanted().now_or_never().is_some(), waits, "{origin:?}");
             drop(running);

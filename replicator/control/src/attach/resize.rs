@@ -1,5 +1,6 @@
 //! Resizes the device of an attachment after its volume was expanded (R25).
 
+use super::operations::Origin;
 use super::part::Attacher;
 use crate::node::Node;
 use crate::status::data_status;
@@ -12,7 +13,7 @@ const RESIZE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Resizes the device of `volume` to the committed size, and returns that size in bytes.
 pub(crate) async fn resize(attacher: &Attacher, volume: VolumeId) -> Result<u64, Status> {
-    let _operation = attacher.operations.begin(volume)?;
+    let _operation = attacher.operations.begin(volume, Origin::Request)?;
     let size = committed_size(&attacher.node, volume).await?;
     let Some(attachment) = attacher.attachments.get(volume) else {
         return Err(Status::not_found(format!("volume {volume} is not attached here")));

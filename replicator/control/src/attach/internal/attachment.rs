@@ -2,7 +2,7 @@
 
 use crate::attach::begin::{Purpose, activate, admit};
 use crate::attach::end;
-use crate::attach::operations::{Operation, Origin, in_flight};
+use crate::attach::operations::{Operation, in_flight};
 use crate::attach::part::Attacher;
 use policy::attachment::is_ours;
 use tonic::Status;
@@ -83,9 +83,4 @@ impl<'a> Internal<'a> {
 pub(super) fn is_superseded(attacher: &Attacher, volume: VolumeId) -> bool {
     let attachment = attacher.attachments.get(volume);
     attachment.is_some_and(|attachment| !attachment.is_granted(&attacher.node.meta.state(), volume))
-}
-
-/// Locks `volume` for an internal attachment; ABORTED while another operation is in flight.
-pub(super) fn internally(attacher: &Attacher, volume: VolumeId) -> Result<Operation, Status> {
-    attacher.operations.begin_as(volume, Origin::Internal).map_err(|_| in_flight(volume))
 }

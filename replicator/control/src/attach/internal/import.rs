@@ -1,7 +1,8 @@
 //! Writes an image that a client sends into a new volume, through an internal attachment. The volume
 //! becomes usable only after the end of the image has arrived and is flushed on the whole ISR.
 
-use super::attachment::{Internal, internally};
+use super::attachment::Internal;
+use crate::attach::operations::Origin;
 use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::attach::{damage, keys};
 use crate::node::Node;
@@ -36,7 +37,8 @@ pub(crate) async fn import(
         Some(given) => Some(SectorCipher::new(&keys::unlock(attacher, volume, given).await?)),
         None => None,
     };
-    let internal = Internal::begin(attacher, volume, internally(attacher, volume)?).await?;
+    let operation = attacher.operations.begin(volume, Origin::Internal)?;
+    let internal = Internal::begin(attacher, volume, operation).await?;
     let epoch = internal.epoch();
     let write = async {
         // The gaps of the image are zeros only if no engine has written the volume before.
@@ -61,7 +63,8 @@ pub(crate) async fn restore(
     wrapped_key: Vec<u8>,
     image: &mut Streaming<ImportRequest>,
 ) -> Result<(), Status> {
-    let internal = Internal::begin(attacher, volume, internally(attacher, volume)?).await?;
+    let operation = attacher.operations.begin(volume, Origin::Internal)?;
+    let internal = Internal::begin(attacher, volume, operation).await?;
     let epoch = internal.epoch();
     let write = async {
         // Refused unless the volume is still incomplete, and has no data of another backup.

@@ -1,7 +1,8 @@
 //! Offline rebuild (R27). An engine without a device resyncs the replicas of a detached volume and
 //! grows the ISR, until the volume has its desired replicas or another operation needs it.
 
-use super::attachment::{Internal, internally};
+use super::attachment::Internal;
+use crate::attach::operations::Origin;
 use crate::attach::part::Attacher;
 use crate::node::Node;
 use core::time::Duration;
@@ -23,7 +24,7 @@ pub(crate) async fn rebuild_offline(
     attacher: &Arc<Attacher>,
     volume: VolumeId,
 ) -> Result<(), Status> {
-    let operation = internally(attacher, volume)?;
+    let operation = attacher.operations.begin(volume, Origin::Internal)?;
     let attacher = Arc::clone(attacher);
     let (begun, beginning) = oneshot::channel();
     // The rebuild continues after the call has returned or was cancelled.

@@ -8,7 +8,7 @@
 
 use super::scrub::{OnLoss, SCRUB_STEP, compare, while_detached};
 use crate::attach::damage;
-use crate::attach::operations::{Origin, in_flight};
+use crate::attach::operations::Origin;
 use crate::attach::part::Attacher;
 use crate::pools::statistics;
 use core::ops::Range;
@@ -211,10 +211,8 @@ async fn check(
         }
         Ok(())
     };
-    let result = match attacher.operations.begin_as(volume, Origin::Patrol) {
-        Ok(operation) => while_detached(attacher, volume, operation, work).await,
-        Err(_) => Err(in_flight(volume)),
-    };
+    let operation = attacher.operations.begin(volume, Origin::Patrol)?;
+    let result = while_detached(attacher, volume, operation, work).await;
     known.idle_since = Instant::now();
     result
 }

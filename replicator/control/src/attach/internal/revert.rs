@@ -1,7 +1,7 @@
 //! Reverts a detached volume to a snapshot (R26).
 
-use super::attachment::{Internal, internally};
-use crate::attach::operations::run_to_completion;
+use super::attachment::Internal;
+use crate::attach::operations::{Origin, run_to_completion};
 use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::pools::catalog;
 use crate::status::data_status;
@@ -15,7 +15,7 @@ use types::{Epoch, VolumeId};
 /// Carries out a revert that has been begun in Raft, and records that. The work continues if the call is
 /// cancelled.
 pub(crate) async fn revert(attacher: &Arc<Attacher>, volume: VolumeId) -> Result<(), Status> {
-    let operation = internally(attacher, volume)?;
+    let operation = attacher.operations.begin(volume, Origin::Internal)?;
     let attacher = Arc::clone(attacher);
     run_to_completion("the revert", async move {
         let internal = Internal::begin(&attacher, volume, operation).await?;

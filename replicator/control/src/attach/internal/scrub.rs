@@ -41,8 +41,10 @@ pub(crate) async fn scrub(
         if attacher.attachments.get(volume).is_some() && !is_patrolled {
             return work.await;
         }
+        // A request that will be refused must not displace other work.
+        check_detached(&attacher.node, volume)?;
         let operation =
-            attacher.operations.begin_as_after_background(volume, Origin::Internal).await?;
+            attacher.operations.begin_after_background(volume, Origin::Internal).await?;
         while_detached(&attacher, volume, operation, work).await
     })
     .await
@@ -55,16 +57,7 @@ pub(super) async fn while_detached<T>(
     operation: Operation,
     work: impl Future<Output = Result<T, Status>>,
 ) -> Result<T, Status> {
-    let state = attacher.node.meta.state();
-    let is_available = state.volumes.get(&volume).is_some_and(|record| {
-        let is_free = record.attachment == Attachment::Detached || record.internal;
-        is_free && record.lifecycle != Lifecycle::Populating && record.reverting_to().is_none()
-    });
-    if !is_available {
-        return Err(Status::not_found(format!(
-            "volume {volume} is neither attached to this node nor detached"
-        )));
-    }
+    check_detached(&attacher.node, volume)?;
     let internal = Internal::begin(attacher, volume, operation).await?;
     let result = tokio::select! {
         biased;
@@ -74,6 +67,21 @@ pub(super) async fn while_detached<T>(
     };
     internal.end().await;
     result
+}
+
+/// NOT_FOUND unless the volume is complete, and has at most an internal attachment.
+fn check_detached(node: &Node, volume: VolumeId) -> Result<(), Status> {
+    let state = node.meta.state();
+    let is_available = state.volumes.get(&volume).is_some_and(|record| {
+        let is_free = record.attachment == Attachment::Detached || record.internal;
+        is_free && record.lifecycle != Lifecycle::Populating && record.reverting_to().is_none()
+    });
+    if !is_available {
+        return Err(Status::not_found(format!(
+            "volume {volume} is neither attached to this node nor detached"
+        )));
+    }
+    Ok(())
 }
 
 fn stopped() -> Status {

@@ -1,7 +1,7 @@
 //! The engine's side of a snapshot (R26). A detached volume gets an internal attachment for it.
 
-use super::attachment::{Internal, internally, is_superseded};
-use crate::attach::operations::run_to_completion;
+use super::attachment::{Internal, is_superseded};
+use crate::attach::operations::{Origin, run_to_completion};
 use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use client::api::{AwaitBarrierRequest, EventKind};
 use core::time::Duration;
@@ -40,7 +40,7 @@ pub(crate) async fn take_snapshot(
             // It belongs to an offline rebuild.
             return take(&attacher, volume, snapshot, coordinator).await;
         }
-        let operation = internally(&attacher, volume)?;
+        let operation = attacher.operations.begin(volume, Origin::Internal)?;
         let internal = Internal::begin(&attacher, volume, operation).await?;
         let taken = take(&attacher, volume, snapshot, coordinator).await;
         internal.end().await;

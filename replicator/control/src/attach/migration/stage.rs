@@ -7,7 +7,7 @@ use crate::attach::describe::describe;
 use crate::attach::device::{Frontend, InheritedDevice};
 use crate::attach::end;
 use crate::attach::keys::check_unlocked;
-use crate::attach::operations::run_to_completion;
+use crate::attach::operations::{Origin, run_to_completion};
 use crate::attach::part::{Attacher, COMMAND_TIMEOUT};
 use crate::attach::state::{Attachment, Event, Role, State};
 use crate::attach::wait::attach;
@@ -37,7 +37,7 @@ pub(crate) async fn attach_migratable(
         && record.user().is_some_and(|user| user != node.config.node && !state.is_down(user))
     {
         let epoch = record.epoch;
-        let operation = attacher.operations.begin_after_background(volume).await?;
+        let operation = attacher.operations.begin_after_background(volume, Origin::Request).await?;
         let attacher = Arc::clone(attacher);
         return run_to_completion("the attach", async move {
             let _operation = operation;

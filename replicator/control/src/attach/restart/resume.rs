@@ -33,7 +33,7 @@ impl Resuming {
 pub(crate) fn resume_all(attacher: &Arc<Attacher>, tasks: &mut JoinSet<()>) -> Resuming {
     let resuming = watch::Sender::new(());
     for device in attacher.devices.take_inherited() {
-        let Ok(operation) = attacher.operations.begin_as(device.volume(), Origin::Takeover) else {
+        let Ok(operation) = attacher.operations.begin(device.volume(), Origin::Takeover) else {
             continue;
         };
         let attacher = Arc::clone(attacher);

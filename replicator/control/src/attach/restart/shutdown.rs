@@ -1,6 +1,7 @@
 //! At shutdown, leaves preserved devices for the next daemon and detaches the others (R14).
 
 use crate::attach::end::{detach, stop, tear_down};
+use crate::attach::operations::Origin;
 use crate::attach::part::Attacher;
 use crate::attach::state::{Event, Role};
 use crate::attach::users::Users;
@@ -39,7 +40,7 @@ async fn detach_unless_preserved(attacher: &Arc<Attacher>, volume: VolumeId) {
             Err(_) => "timed out".to_owned(),
         };
     tracing::warn!(node = %attacher.node.config.node, %volume, error = ended, "not detached cleanly");
-    if let Ok(_operation) = attacher.operations.begin(volume) {
+    if let Ok(_operation) = attacher.operations.begin(volume, Origin::Request) {
         tear_down(attacher, volume).await;
     }
 }
@@ -70,7 +71,7 @@ pub(crate) async fn suspend_all(attacher: &Attacher) {
 }
 
 async fn suspend(attacher: &Attacher, volume: VolumeId) {
-    let Ok(_operation) = attacher.operations.begin(volume) else { return };
+    let Ok(_operation) = attacher.operations.begin(volume, Origin::Request) else { return };
     let Some(device) = attacher.attachments.device(volume) else { return };
     let until = Instant::now() + SHUTDOWN_DETACH_TIMEOUT;
     let suspended = timeout_at(until, device.suspend()).await.is_ok();

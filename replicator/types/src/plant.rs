@@ -179,6 +179,8 @@ pub enum Bug {
     DurableBeforeRecord,
     /// A durable write is answered although earlier writes are only in the disk's cache (R29).
     DurableAlone,
+    /// A restart is announced while an earlier heartbeat is in flight, which can end its grace period (R14).
+    OvertakeHeartbeat,
 }
 
 impl Bug {
@@ -259,6 +261,7 @@ impl Bug {
         (Self::UnorderedFlush, "unordered-flush"),
         (Self::EncryptAtBlockStart, "encrypt-at-block-start"),
         (Self::FlushTrustsCache, "flush-trusts-cache"),
+        (Self::OvertakeHeartbeat, "overtake-heartbeat"),
     ];
 }
 

@@ -9,7 +9,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use data::DataHandle;
 use policy::upgrade::Digest;
 use std::sync::Arc;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 
 /// The tables from which heartbeats are built, and in which they and their answers are recorded.
 #[derive(Default)]
@@ -31,6 +31,8 @@ pub(crate) struct Heartbeat {
     /// The digest of a recent applied state.
     pub(super) digest: watch::Sender<Option<Digest>>,
     pub(super) reaches_leader: AtomicBool,
+    /// Held during each call. The leader goes by the heartbeat that arrives last, so none may overtake another.
+    pub(super) calling: Mutex<()>,
 }
 
 impl Heartbeat {
@@ -51,6 +53,7 @@ impl Heartbeat {
             reports,
             digest: watch::Sender::default(),
             reaches_leader: AtomicBool::new(false),
+            calling: Mutex::new(()),
         })
     }
 

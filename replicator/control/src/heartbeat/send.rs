@@ -16,6 +16,7 @@ use runtime::{Instant, sleep_until};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::PoolStats;
+use types::plant::{Bug, planted};
 use types::{PoolId, VolumeId};
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
@@ -149,6 +150,7 @@ impl Sender {
         let node = &heartbeat.node;
         let space_version = self.space_version;
         let answer = {
+            let _calling = heartbeat.calling.lock().await;
             let peers = node.proposer.peers(timeout);
             tokio::select! {
                 biased;
@@ -251,8 +253,8 @@ fn request(
     }
 }
 
-/// Tells the leader that this node is restarting. All later heartbeats say so too, so that none of
-/// them cancels the grace period.
+/// Tells the leader that this node is restarting. An earlier heartbeat is waited for, and all later ones say
+/// so too, so that none of them cancels the grace period.
 pub(crate) async fn announce_restart(heartbeat: &Heartbeat) {
     let node = &heartbeat.node;
     node.begin_restart();
@@ -260,6 +262,8 @@ pub(crate) async fn announce_restart(heartbeat: &Heartbeat) {
         return;
     }
     let usage = Report::complete(Meter::default().measure(heartbeat).await.unwrap_or_default());
+    let _calling =
+        if planted(Bug::OvertakeHeartbeat) { None } else { Some(heartbeat.calling.lock().await) };
     if let Err(error) =
         node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(heartbeat, &usage, None)).await
     {

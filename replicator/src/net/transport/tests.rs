@@ -13,6 +13,7 @@ use client::api::{
 };
 use core::sync::atomic::AtomicUsize;
 use core::sync::atomic::Ordering::Relaxed;
+use credentials::{CertificateAuthority, Subject, TlsIdentity};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 use tokio_stream::wrappers::TcpListenerStream;
@@ -212,6 +213,33 @@ async fn peer_that_starts_late_or_moves_is_reached() {
     transport.set_peer(NodeId(2), moved.local_addr().unwrap());
     let (mut received, _moved_task) = serve(moved).await;
     until_received(&transport, &mut received).await;
+}
+
+/// A node that is short of CPU time is slow in every handshake, so a new attempt would not help.
+#[tokio::test]
+async fn peer_with_slow_handshakes_is_reached() {
+    let cluster = ClusterId(Uuid::from_u128(1));
+    let authority = CertificateAuthority::new(cluster).unwrap();
+    let [own, theirs] = [1, 2].map(|node| {
+        let pem = authority.issue(cluster, Subject::Node(NodeId(node))).unwrap();
+        Credentials::fixed(TlsIdentity::parse(&pem).unwrap())
+    });
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let transport =
+        Transport::new(Sender { credentials: Some(own), cluster, node: NodeId(1), address });
+    transport.set_peer(NodeId(2), address);
+
+    let handshake = async {
+        loop {
+            let (stream, _) = listener.accept().await.unwrap();
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            if credentials::accept(&theirs, stream).await.is_ok() {
+                return;
+            }
+        }
+    };
+    timeout(HANG_TIMEOUT, handshake).await.unwrap();
 }
 
 #[tokio::test]

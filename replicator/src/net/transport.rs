@@ -29,8 +29,9 @@ use types::{ClusterId, NodeId};
 
 /// Queue length per peer. Further messages are dropped, and Raft resends them.
 const QUEUE: usize = 256;
-/// Kept short, so that a handshake interrupted by a partition does not delay reconnecting.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// Includes the TLS handshake, for which a busy peer gets as long as it may be silent on an open connection.
+/// This does not delay reconnecting after a partition, because [`credentials::connect`] keeps dialling.
+const CONNECT_TIMEOUT: Duration = KEEPALIVE_INTERVAL.saturating_add(KEEPALIVE_TIMEOUT);
 /// The connection is reopened if the peer accepts no message for this long.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_BACKOFF: Duration = Duration::from_millis(150);

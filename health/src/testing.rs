@@ -1,10 +1,18 @@
 //! A healthy cluster, and ways for tests to break it.
 
+use crate::kubernetes::{Object, reduce};
 use crate::observation::Observation;
 use client::api::{
     Attachment, BrokenPath, GetNodeResponse, Node, NodeState, PathFault, Pool, RaftRole, Replica,
     ReplicaState, ReplicaStatus, Share, ShareClient, Volume, VolumeState,
 };
+
+/// What a diagnosis gets of the objects that the API server sends. Holdfast runs in `holdfast-system`.
+pub fn as_gathered(objects: &[serde_json::Value]) -> Vec<Object> {
+    let decode =
+        |json: &serde_json::Value| serde_json::from_value(json.clone()).expect("an object");
+    objects.iter().filter_map(|json| reduce(decode(json), Some("holdfast-system"))).collect()
+}
 
 /// Three voters. Volume "v" of claim shop/data-pg-0 is attached to n1, with replicas on n1 and n2.
 pub fn healthy() -> Observation {

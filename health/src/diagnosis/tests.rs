@@ -4,7 +4,7 @@
 use super::*;
 use crate::Condition::{self, *};
 use crate::kubernetes::{DRIVER, LogTail};
-use crate::testing::{healthy, report, silence, take_down};
+use crate::testing::{as_gathered, healthy, report, silence, take_down};
 use client::api::{
     Event, Latency, Link, Pool, PoolMode, PoolState, ReplicaProgress, ReplicaRole, ReplicaStatus,
     Tls, VolumeState,
@@ -27,7 +27,7 @@ fn own_pod(component: &str, node: &str) -> Value {
         json!({"app.kubernetes.io/name": "holdfast", "app.kubernetes.io/component": component});
     json!({
         "kind": "Pod",
-        "metadata": {"name": format!("{component}-{node}"), "labels": labels},
+        "metadata": {"namespace": "holdfast-system", "name": format!("{component}-{node}"), "labels": labels},
         "spec": {"nodeName": node},
         "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]},
     })
@@ -88,8 +88,7 @@ impl World {
     }
 
     fn kubernetes(&self) -> Kubernetes {
-        let objects = serde_json::from_value(json!(self.objects)).unwrap();
-        Kubernetes { objects, log_tails: self.log_tails.clone() }
+        Kubernetes { objects: as_gathered(&self.objects), log_tails: self.log_tails.clone() }
     }
 
     fn diagnose(&self) -> Diagnosis {

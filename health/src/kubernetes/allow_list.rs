@@ -4,7 +4,8 @@
 //! contain application secrets, and so can any field that Kubernetes adds later.
 
 use super::{
-    CLASS_ANNOTATION, DRIVER, MANAGER_LABEL, NAME_LABEL, Object, csi_source, has_own_label,
+    CLASS_ANNOTATION, DRIVER, MANAGER_LABEL, NAME_LABEL, Object, SELECTED_NODE, csi_source,
+    has_own_label,
 };
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, EphemeralVolumeSource, Event, Node, NodeSpec, NodeStatus,
@@ -62,7 +63,7 @@ fn reduce_metadata(all: ObjectMeta) -> ObjectMeta {
         finalizers: all.finalizers,
         owner_references: all.owner_references,
         annotations: only(all.annotations, |key| {
-            key.starts_with("holdfast.dev/") || key == CLASS_ANNOTATION
+            key.starts_with("holdfast.dev/") || [CLASS_ANNOTATION, SELECTED_NODE].contains(&key)
         }),
         ..Default::default()
     }

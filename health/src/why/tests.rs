@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::kubernetes::LogTail;
-use crate::testing::{healthy, report, share, silence, take_down};
+use crate::testing::{as_gathered, healthy, report, share, silence, take_down};
 use client::api::DeadMount;
 use serde_json::{Value, json};
 
@@ -16,7 +16,7 @@ struct Fixture {
 }
 
 fn why(seen: &Observation, fixture: &Fixture, name: &str) -> Result<Answer, Error> {
-    let objects = serde_json::from_value(json!(fixture.objects)).unwrap();
+    let objects = as_gathered(&fixture.objects);
     super::why(seen, &Kubernetes { objects, log_tails: fixture.log_tails.clone() }, name)
 }
 

@@ -14,6 +14,10 @@ const POSTGRES: &str = "localhost/pg:15";
 /// The namespace of Holdfast's own pods.
 pub const SYSTEM: &str = "holdfast-system";
 
+/// The CPU request of a scenario's containers. Without one, all of them together would have a
+/// three-hundredth of the weight of Holdfast's pods, and would starve while the cores are busy.
+const DEFAULT_MILLICORES: u32 = 50;
+
 /// A running cluster with Holdfast installed.
 #[derive(Clone, Debug)]
 pub struct Fixture {
@@ -372,7 +376,20 @@ impl Namespace {
             KUBECTL_TIMEOUT,
         ])?;
         cluster.kubectl(&["create", "namespace", name])?;
-        Ok(Self { cluster: cluster.clone(), name: name.to_owned() })
+        let namespace = Self { cluster: cluster.clone(), name: name.to_owned() };
+        namespace.request_cpu(DEFAULT_MILLICORES)?;
+        Ok(namespace)
+    }
+
+    /// Sets the CPU request of the containers that are created from now on and have none of their own.
+    ///
+    /// # Errors
+    /// If kubectl fails.
+    pub fn request_cpu(&self, millicores: u32) -> Result<()> {
+        self.apply(&format!(
+            "{{apiVersion: v1, kind: LimitRange, metadata: {{name: cpu}},
+              spec: {{limits: [{{type: Container, defaultRequest: {{cpu: {millicores}m}}}}]}}}}"
+        ))
     }
 
     /// Applies manifests in the namespace.

@@ -17,15 +17,27 @@ pub mod services;
 pub mod stateful_set;
 pub mod timed_cut;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The timeout for every wait. It only ends a hang, so it is many times the expected duration.
 pub const TIMEOUT: Duration = Duration::from_secs(600);
 /// [`TIMEOUT`] as a flag for kubectl.
 pub const KUBECTL_TIMEOUT: &str = "--timeout=600s";
 
+const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(3);
+
 /// Calls `check` until it returns a value. Returns `None` after `timeout`.
-pub fn poll<T>(timeout: Duration, check: impl FnMut() -> Option<T>) -> Option<T> {
-    // Most checks start kubectl, which takes CPU time from the cluster.
-    kit::wait::poll(timeout, Duration::from_millis(500), check)
+///
+/// Most checks start kubectl, which takes about 0.15 s of CPU time from the cluster. The pauses
+/// therefore grow with the wait, so that polling does not slow down a cluster that is slow already.
+pub fn poll<T>(timeout: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
+    let begun = Instant::now();
+    loop {
+        let found = check();
+        if found.is_some() || begun.elapsed() >= timeout {
+            return found;
+        }
+        std::thread::sleep((begun.elapsed() / 5).clamp(SHORTEST_PAUSE, LONGEST_PAUSE));
+    }
 }

@@ -7,10 +7,9 @@ use kubernetes::ledger::Ledger;
 use kubernetes::postgres::{Postgres, Spec};
 use serde_json::Value;
 
-/// Gives the database and its client a CPU request. Without one, they get almost no CPU time while
-/// other pods start, and their pauses say nothing about the volume.
-const CPU_REQUEST: &str = "{apiVersion: v1, kind: LimitRange, metadata: {name: cpu},
-  spec: {limits: [{type: Container, defaultRequest: {cpu: 200m}}]}}";
+/// The CPU request of the database and its client. If they wait for CPU time while other pods start,
+/// their pauses say nothing about the volume.
+const MILLICORES: u32 = 200;
 
 /// The time between two commits.
 pub struct Pause {
@@ -31,7 +30,7 @@ impl<'a> Witness<'a> {
     }
 
     pub fn with(lab: &'a Lab, namespace: &'a Namespace, spec: &Spec) -> Self {
-        namespace.apply(CPU_REQUEST).unwrap();
+        namespace.request_cpu(MILLICORES).unwrap();
         let postgres = Postgres::start(&lab.0, namespace, spec).unwrap();
         let ledger = Ledger::connected(&lab.0, namespace, &postgres.node(0).unwrap()).unwrap();
         Self { pod: postgres.pod(0).unwrap(), postgres, ledger }

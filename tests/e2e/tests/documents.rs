@@ -79,6 +79,7 @@ fn wrong_commands_of_other_programs_are_found() {
 
 /// browser/site.js has the steps.
 #[test]
+#[ignore = "only in `make prove`"]
 fn site_works_offline_on_a_desktop_and_a_phone() {
     let Some(modules) = e2e::installed("site", "browser", &[]) else { return };
     let site = Path::new(env!("CARGO_TARGET_TMPDIR")).join("site");

@@ -258,13 +258,9 @@ impl Fixture {
     /// # Errors
     /// Describes what is still unhealthy after `timeout`.
     pub fn wait_healthy(&self, timeout: Duration) -> Result<()> {
-        let begun = std::time::Instant::now();
-        loop {
-            match self.check() {
-                Ok(()) => return Ok(()),
-                Err(error) if begun.elapsed() > timeout => return Err(error),
-                Err(_) => std::thread::sleep(Duration::from_millis(500)),
-            }
+        match crate::poll(timeout, || self.check().ok()) {
+            Some(()) => Ok(()),
+            None => self.check(),
         }
     }
 

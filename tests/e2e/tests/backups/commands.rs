@@ -130,6 +130,7 @@ async fn a_directory_is_checked_repaired_and_shared_with_restic() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn thin_and_encrypted_volumes_return_in_another_cluster() {
     let site = Site::new(4096).await;
     site.write(1023, 2);

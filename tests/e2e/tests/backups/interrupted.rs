@@ -10,6 +10,7 @@ fn throttle(site: &Site, on: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn transfers_continue_where_they_stopped() {
     let mut site = Site::new(160).await;
     site.write(0, 160);

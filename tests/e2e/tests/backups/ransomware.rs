@@ -23,6 +23,7 @@ fn in_database(site: &Site, device: &str, script: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_database_returns_after_every_object_was_deleted() {
     let mut site = Site::new(256).await;
     site.use_target("s3:http://127.0.0.1:9000/vault/home");

@@ -86,6 +86,7 @@ async fn brief_errors_of_all_disks_lose_no_flushed_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_disk_that_keeps_failing_stays_out_until_it_works() {
     let lab = lab_with_disks(Some(5)).await.unwrap();
     let mirrored = create(&lab, "mirrored", &[1, 2]).await;

@@ -144,6 +144,7 @@ async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_sparse_pool_is_warned_of_before_its_filesystem_is_full() {
     let lab = lab_with_pools(1, POOL).await.unwrap();
     let pool = install_on(&lab, 1, "ext4", true, true);

@@ -35,6 +35,7 @@ async fn interrupt(lab: &Lab, node: u64, line: &str, done: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn salvage_adoption_deletion_and_disk_replacement_can_be_killed_and_repeated() {
     let lab = lab_with_pools(3, POOL_BYTES).await.unwrap();
     let volumes = [create(&lab, "db", &[1, 2]).await, create(&lab, "logs", &[1, 2]).await];

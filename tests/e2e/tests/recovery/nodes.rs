@@ -93,6 +93,7 @@ async fn node_with_a_lost_or_damaged_log_or_a_new_id_brings_its_pool_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn rolled_back_machine_rejoins_and_serves_no_old_data() {
     let lab = e2e::lab_with_pools(3, 512 << 20).await.unwrap();
     let db = create(&lab, "db", &[1, 2, 3]).await;
@@ -121,6 +122,7 @@ async fn rolled_back_machine_rejoins_and_serves_no_old_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn cluster_shrinks_to_one_node_by_removing_its_leaders() {
     let lab = lab(3).await.unwrap();
     let first = lab.client(1).unwrap().get_cluster().await.unwrap().leader;

@@ -134,6 +134,7 @@ async fn a_disk_is_exchanged_under_a_volume_in_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn pools_grow_with_their_device_or_file() {
     let lab = lab_with(Plan { pool_bytes: POOL_BYTES, ..plan(1) }).await.unwrap();
     let volume = create(&lab, "db", &[1]).await;
@@ -176,6 +177,7 @@ async fn a_disk_dies_alone() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_hung_disk_delays_no_volume_of_another() {
     // A volume waits for its only replica, and its requests use up all the credit for that pool.
     let (lab, [first, second]) = two_volumes(&[2]).await;

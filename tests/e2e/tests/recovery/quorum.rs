@@ -46,6 +46,7 @@ async fn one_survivor_recovers_and_former_members_rejoin_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn removed_former_members_do_not_form_a_second_cluster() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2, 3]).await;
@@ -94,6 +95,7 @@ async fn pools_alone_bring_back_the_newest_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn rolled_back_logs_lose_no_snapshot_volume_or_expansion() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2]).await;
@@ -119,6 +121,7 @@ async fn rolled_back_logs_lose_no_snapshot_volume_or_expansion() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
     let lab = e2e::lab_with_pools(3, 256 << 20).await.unwrap();
     let db = create(&lab, "db", &[1, 2]).await;
@@ -173,6 +176,7 @@ async fn old_logs_that_have_outgrown_the_pools_serve_no_stale_replica() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn separately_recovered_nodes_keep_their_data_until_the_operator_chooses() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2]).await;
@@ -218,6 +222,7 @@ async fn separately_recovered_nodes_keep_their_data_until_the_operator_chooses()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_device_from_before_the_recovery_blocks_neither_export_nor_attach() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2, 3]).await;

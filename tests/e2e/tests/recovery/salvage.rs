@@ -115,6 +115,7 @@ async fn salvaged_volume_continues_and_its_newer_replica_returns_as_an_orphan() 
 
 /// Two machines are rolled back whole, so they form a quorum that knows less than the third pool.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn pool_that_is_ahead_of_a_working_quorum_loses_nothing() {
     let lab = e2e::lab_with_pools(3, 256 << 20).await.unwrap();
     let db = create(&lab, "db", &[3]).await;

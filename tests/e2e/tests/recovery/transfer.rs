@@ -73,6 +73,7 @@ async fn the_runbook_copies_a_volume_in_use_and_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn a_thin_encrypted_volume_stays_thin_and_is_not_read_whole() {
     let lab = lab(3).await.unwrap();
     sh(
@@ -129,6 +130,7 @@ async fn half_imported(lab: &Lab) -> Child {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn an_interrupted_import_is_never_usable_and_can_be_repeated() {
     let lab = lab(3).await.unwrap();
     let client = lab.client(1).unwrap();

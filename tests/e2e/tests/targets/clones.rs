@@ -66,6 +66,7 @@ async fn free(lab: &Lab) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn encrypted_clones_share_blocks_move_away_and_outlive_their_source() {
     let lab = lab(3).await.unwrap();
     let key = key(&lab);

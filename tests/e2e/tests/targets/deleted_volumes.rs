@@ -149,6 +149,7 @@ async fn snapshots_of_a_deleted_volume_outlive_all_their_original_replicas() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn changed_blocks_of_an_encrypted_volume_need_no_passphrase() {
     let lab = e2e::lab(1).await.unwrap();
     let key = lab.layout.dir.join("key").display().to_string();

@@ -7,6 +7,7 @@ use std::fs::{File, OpenOptions};
 use std::os::unix::fs::FileExt as _;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn volumes_spread_and_a_remote_user_gets_a_replica() {
     let lab = lab_with(Plan { rebalance_after_seconds: Some(1), ..plan(3) }).await.unwrap();
     let client = lab.client(1).unwrap();

@@ -236,8 +236,10 @@ fn backup_outlives_its_mover_and_is_verified(cluster: &Fixture, namespace: &Name
     assert_eq!(done["run"], 3, "{done}");
     assert_eq!(done["lastSuccessTime"], done["startTime"]);
     status_of(cluster, &schedule, |status| status["lastVerifiedTime"].is_string());
-    let described = cluster.kubectl(&["describe", &schedule]).unwrap();
-    assert!(described.contains("RunSucceeded"), "{described}");
+    // The Event follows the status.
+    let described = || cluster.kubectl(&["describe", &schedule]).unwrap();
+    let announced = poll(TIMEOUT, || described().contains("RunSucceeded").then_some(()));
+    assert!(announced.is_some(), "{}", described());
     let jobs = cluster.kubectl(&["get", "jobs", "-n", SYSTEM]).unwrap();
     assert!(!jobs.contains("holdfast-prune-"), "{jobs}");
     println!("{}", cluster.kubectl(&["get", "backuptargets,backupschedules"]).unwrap());

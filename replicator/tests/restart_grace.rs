@@ -2,16 +2,23 @@
 
 use crate::common::{Cluster, until};
 use client::api::NodeState;
+use nix::sys::signal::Signal;
+
+/// Waits until all nodes are up, and returns the leader.
+async fn settled_leader(cluster: &Cluster) -> usize {
+    let one = cluster.client(1);
+    until("all nodes are up", async || {
+        let view = one.get_cluster().await.ok()?;
+        view.nodes.iter().all(|node| node.state() == NodeState::Up).then_some(view.leader as usize)
+    })
+    .await
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn stopped_node_is_still_up_when_one_that_was_killed_later_is_down() {
     let mut cluster = Cluster::start_with(5, |_| {}).await;
     let one = cluster.client(1);
-    let leader = until("all nodes are up", async || {
-        let view = one.get_cluster().await.ok()?;
-        view.nodes.iter().all(|node| node.state() == NodeState::Up).then_some(view.leader as usize)
-    })
-    .await;
+    let leader = settled_leader(&cluster).await;
     let mut followers = (2..=5).filter(|node| *node != leader);
     let stopped = followers.next().unwrap();
     let killed = followers.next().unwrap();
@@ -24,4 +31,30 @@ async fn stopped_node_is_still_up_when_one_that_was_killed_later_is_down() {
     })
     .await;
     assert_eq!(nodes[stopped - 1].state(), NodeState::Up);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn leader_announces_its_restart_to_a_successor_that_is_elected_late() {
+    let mut cluster = Cluster::start_with(3, |_| {}).await;
+    let leader = settled_leader(&cluster).await;
+    let followers: Vec<_> = (1..=3).filter(|node| *node != leader).collect();
+
+    for follower in &followers {
+        cluster.node(*follower).signal(Signal::SIGSTOP).unwrap();
+    }
+    cluster.node(leader).signal(Signal::SIGTERM).unwrap();
+    // The second message appears instead if the node was no longer the leader when it got the signal.
+    let setbacks = ["the leadership transfer timed out", "cannot notify the leader"];
+    until("the first attempt has failed", async || {
+        let log = cluster.node(leader).log();
+        setbacks.iter().any(|setback| log.contains(setback)).then_some(())
+    })
+    .await;
+    for follower in &followers {
+        cluster.node(*follower).signal(Signal::SIGCONT).unwrap();
+    }
+
+    until("the leader has exited", async || cluster.node(leader).try_wait().unwrap()).await;
+    let logs: String = followers.iter().map(|follower| cluster.node(*follower).log()).collect();
+    assert!(logs.contains("a node is restarting"));
 }

@@ -16,15 +16,20 @@ use crate::shares::{self, Shares};
 use crate::snapshots::Snapshots;
 use client::Network;
 use core::pin::pin;
+use core::time::Duration;
 use credentials::Credentials;
 use data::{DataEvent, DataHandle};
 use hostio::watchdog::{OnHang, Watchdog};
-use runtime::{JoinError, JoinSet};
+use policy::liveness::HEARTBEAT_INTERVAL;
+use runtime::{Instant, JoinError, JoinSet, sleep};
 use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tonic::service::Routes;
 use types::BootId;
+
+/// How long a shutdown looks for a leader that takes note of it. This covers an election on busy nodes.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the host, a daemon or the simulator, provides to the control plane.
 pub struct Parts {
@@ -279,7 +284,22 @@ async fn shut_down(handles: &Handles, drain_servers: impl Future<Output = ()>) {
         pools::shutdown::prepare(&handles.pools),
     );
     // Last, because from here on I/O waits for the next daemon.
-    heartbeat::announce_restart(&handles.heartbeat).await;
+    obtain_grace_period(handles).await;
     attach::suspend_all(&handles.attacher).await;
     pools::shutdown::finish(&handles.pools).await;
+}
+
+/// Repeats the announcement of the restart until another node leads and has received it. Without it, this
+/// node would be marked down after the failure timeout, and its pods would be moved.
+async fn obtain_grace_period(handles: &Handles) {
+    let deadline = Instant::now() + ANNOUNCEMENT_TIMEOUT;
+    while !heartbeat::announce_restart(&handles.heartbeat).await {
+        if Instant::now() >= deadline {
+            let node = handles.node.config.node;
+            tracing::warn!(%node, "no leader knows of the restart; stopping without a grace period");
+            return;
+        }
+        sleep(HEARTBEAT_INTERVAL).await;
+        leader::transfer_leadership(&handles.node).await;
+    }
 }

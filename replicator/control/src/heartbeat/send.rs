@@ -255,18 +255,21 @@ fn request(
 
 /// Tells the leader that this node is restarting. An earlier heartbeat is waited for, and all later ones say
 /// so too, so that none of them cancels the grace period.
-pub(crate) async fn announce_restart(heartbeat: &Heartbeat) {
+///
+/// Returns whether the node that will lead in its absence has been told. The only voter has nobody to tell.
+pub(crate) async fn announce_restart(heartbeat: &Heartbeat) -> bool {
     let node = &heartbeat.node;
     node.begin_restart();
     if node.proposer.leads() {
-        return;
+        return node.meta.state().membership.voters.len() == 1;
     }
     let usage = Report::complete(Meter::default().measure(heartbeat).await.unwrap_or_default());
     let _calling =
         if planted(Bug::OvertakeHeartbeat) { None } else { Some(heartbeat.calling.lock().await) };
-    if let Err(error) =
-        node.proposer.peers(HEARTBEAT_TIMEOUT).heartbeat(request(heartbeat, &usage, None)).await
-    {
+    let peers = node.proposer.peers(HEARTBEAT_TIMEOUT);
+    let answer = peers.heartbeat(request(heartbeat, &usage, None)).await;
+    if let Err(error) = &answer {
         tracing::warn!(node = %node.config.node, %error, "cannot notify the leader of the restart");
     }
+    answer.is_ok()
 }

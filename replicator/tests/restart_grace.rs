@@ -43,11 +43,8 @@ async fn leader_announces_its_restart_to_a_successor_that_is_elected_late() {
         cluster.node(*follower).signal(Signal::SIGSTOP).unwrap();
     }
     cluster.node(leader).signal(Signal::SIGTERM).unwrap();
-    // The second message appears instead if the node was no longer the leader when it got the signal.
-    let setbacks = ["the leadership transfer timed out", "cannot notify the leader"];
     until("the first attempt has failed", async || {
-        let log = cluster.node(leader).log();
-        setbacks.iter().any(|setback| log.contains(setback)).then_some(())
+        cluster.node(leader).log().contains("waiting for another node to lead").then_some(())
     })
     .await;
     for follower in &followers {

@@ -21,7 +21,7 @@ use credentials::Credentials;
 use data::{DataEvent, DataHandle};
 use hostio::watchdog::{OnHang, Watchdog};
 use policy::liveness::HEARTBEAT_INTERVAL;
-use runtime::{Instant, JoinError, JoinSet, sleep};
+use runtime::{Instant, JoinError, JoinSet, timeout};
 use std::sync::Arc;
 use thiserror::Error;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -289,17 +289,17 @@ async fn shut_down(handles: &Handles, drain_servers: impl Future<Output = ()>) {
     pools::shutdown::finish(&handles.pools).await;
 }
 
-/// Repeats the announcement of the restart until another node leads and has received it. Without it, this
-/// node would be marked down after the failure timeout, and its pods would be moved.
+/// Waits until another node leads and knows of the restart. Otherwise this node would be marked down after
+/// the failure timeout, and its pods would be moved.
 async fn obtain_grace_period(handles: &Handles) {
+    let node = handles.node.config.node;
     let deadline = Instant::now() + ANNOUNCEMENT_TIMEOUT;
-    while !heartbeat::announce_restart(&handles.heartbeat).await {
+    while timeout(HEARTBEAT_INTERVAL, handles.heartbeat.announce_restart()).await.is_err() {
         if Instant::now() >= deadline {
-            let node = handles.node.config.node;
             tracing::warn!(%node, "no leader knows of the restart; stopping without a grace period");
             return;
         }
-        sleep(HEARTBEAT_INTERVAL).await;
+        tracing::info!(%node, "waiting for another node to lead and to learn of the restart");
         leader::transfer_leadership(&handles.node).await;
     }
 }

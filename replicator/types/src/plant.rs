@@ -179,8 +179,6 @@ pub enum Bug {
     DurableBeforeRecord,
     /// A durable write is answered although earlier writes are only in the disk's cache (R29).
     DurableAlone,
-    /// A restart is announced while an earlier heartbeat is in flight, which can end its grace period (R14).
-    OvertakeHeartbeat,
 }
 
 impl Bug {
@@ -261,7 +259,6 @@ impl Bug {
         (Self::UnorderedFlush, "unordered-flush"),
         (Self::EncryptAtBlockStart, "encrypt-at-block-start"),
         (Self::FlushTrustsCache, "flush-trusts-cache"),
-        (Self::OvertakeHeartbeat, "overtake-heartbeat"),
     ];
 }
 

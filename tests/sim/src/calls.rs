@@ -107,27 +107,13 @@ impl World {
     ) {
         let Some(node) = self.nodes.get(to) else { return };
         let route = Route { from, to, run: node.run };
-        let is_heartbeat = request.uri().path().ends_with("/Heartbeat");
-        if is_heartbeat {
-            self.check_only_heartbeat(route);
-        }
         let call = self.calls.next_number();
-        self.calls.waiting.insert(call, Call { route, is_heartbeat, reply });
+        self.calls.waiting.insert(call, Call { route, reply });
         if self.must_fail_to_connect(route) {
             return self.schedule(CONNECT_TIMEOUT, self.packet(call, route, Content::Reset));
         }
         self.transmit(self.packet(call, route, Content::Request(request)));
         self.schedule(KEEPALIVE_INTERVAL, self.packet(call, route, Content::Keepalive(0)));
-    }
-
-    /// Checks that no heartbeat is in flight on `route`. If the new one announces a restart and overtakes it,
-    /// the node loses its grace period.
-    fn check_only_heartbeat(&mut self, route: Route) {
-        let Route { from, to, .. } = route;
-        let earlier = self.calls_where(|call| call.is_heartbeat && !call.reply.is_closed());
-        if earlier.iter().any(|(_, other)| other.from == from && other.to == to) {
-            self.violation(format!("calls: {from:?} has two heartbeats in flight to one node"));
-        }
     }
 
     /// Whether the server cannot be reached, and the caller has no connection from before.

@@ -11,7 +11,6 @@ mod send;
 
 pub(crate) use digest::compare_digest;
 pub(crate) use part::{Heartbeat, Reports};
-pub(crate) use send::announce_restart;
 
 use runtime::JoinSet;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use core::sync::atomic::{AtomicBool, Ordering};
 use data::DataHandle;
 use policy::upgrade::Digest;
 use std::sync::Arc;
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Notify, watch};
 
 /// The tables from which heartbeats are built, and in which they and their answers are recorded.
 #[derive(Default)]
@@ -31,8 +31,10 @@ pub(crate) struct Heartbeat {
     /// The digest of a recent applied state.
     pub(super) digest: watch::Sender<Option<Digest>>,
     pub(super) reaches_leader: AtomicBool,
-    /// Held during each call. The leader goes by the heartbeat that arrives last, so none may overtake another.
-    pub(super) calling: Mutex<()>,
+    /// Makes the next heartbeat due at once.
+    pub(super) send_now: Notify,
+    /// Whether another node has accepted, as the leader, a heartbeat that announces this node's restart.
+    pub(super) has_grace_period: watch::Sender<bool>,
 }
 
 impl Heartbeat {
@@ -53,12 +55,28 @@ impl Heartbeat {
             reports,
             digest: watch::Sender::default(),
             reaches_leader: AtomicBool::new(false),
-            calling: Mutex::new(()),
+            send_now: Notify::new(),
+            has_grace_period: watch::Sender::new(false),
         })
     }
 
     /// Whether a leader accepted the last heartbeat. Raft does not tell a learner that it has none.
     pub(crate) fn reaches_leader(&self) -> bool {
         self.reaches_leader.load(Ordering::Relaxed)
+    }
+
+    /// Has the next heartbeat, and all later ones, say that this node is restarting.
+    ///
+    /// Completes when another node leads and has received one. The only voter has nobody to tell, and a
+    /// suspended node sends no heartbeats, so neither waits.
+    pub(crate) async fn announce_restart(&self) {
+        let node = &self.node;
+        node.begin_restart();
+        let leads_alone = node.proposer.leads() && node.meta.state().membership.voters.len() == 1;
+        if leads_alone || node.meta.is_suspended() {
+            return;
+        }
+        self.send_now.notify_one();
+        let _ = self.has_grace_period.subscribe().wait_for(|granted| *granted).await;
     }
 }

@@ -16,7 +16,6 @@ use runtime::{Instant, sleep_until};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use store::PoolStats;
-use types::plant::{Bug, planted};
 use types::{PoolId, VolumeId};
 
 /// Grace period requested for a restart, in seconds. It is short because it delays the failover if
@@ -85,10 +84,16 @@ impl Meter {
 }
 
 /// Sends heartbeats forever. The leader records its own directly in its heartbeat table.
+///
+/// The leader goes by the heartbeat that arrives last, so only this task sends them, one at a time.
 pub(super) async fn run(heartbeat: Arc<Heartbeat>) {
     let mut sender = Sender::new();
     loop {
-        sleep_until(sender.due).await;
+        tokio::select! {
+            biased;
+            () = heartbeat.send_now.notified() => {}
+            () = sleep_until(sender.due) => {}
+        }
         sender.send(&heartbeat).await;
     }
 }
@@ -148,22 +153,23 @@ impl Sender {
     /// the next heartbeat is due at once.
     async fn send_to_leader(&mut self, heartbeat: &Heartbeat, usage: Report, timeout: Duration) {
         let node = &heartbeat.node;
-        let space_version = self.space_version;
-        let answer = {
-            let _calling = heartbeat.calling.lock().await;
-            let peers = node.proposer.peers(timeout);
-            tokio::select! {
-                biased;
-                answer = peers.heartbeat(request(heartbeat, &usage, space_version)) => answer,
-                // The call may be waiting for a leader that is down, while its successor counts our silence.
-                () = node.meta.next_leader() => {
-                    self.due = Instant::now();
-                    return;
-                }
+        let request = request(heartbeat, &usage, self.space_version);
+        let announces_restart = request.returns_within_seconds > 0;
+        let peers = node.proposer.peers(timeout);
+        let answer = tokio::select! {
+            biased;
+            answer = peers.heartbeat(request) => answer,
+            // The call may be waiting for a leader that is down, while its successor counts our silence.
+            () = node.meta.next_leader() => {
+                self.due = Instant::now();
+                return;
             }
         };
         if let Ok(answer) = &answer {
             self.apply_answer(heartbeat, answer);
+            if announces_restart {
+                heartbeat.has_grace_period.send_replace(true);
+            }
         }
         if let Err(error) = &answer {
             heartbeat.identities.observe(error);
@@ -251,25 +257,4 @@ fn request(
         broken_paths: heartbeat.reports.paths.broken.borrow().clone(),
         failed_volumes: heartbeat.attacher.failed().iter().map(ToString::to_string).collect(),
     }
-}
-
-/// Tells the leader that this node is restarting. An earlier heartbeat is waited for, and all later ones say
-/// so too, so that none of them cancels the grace period.
-///
-/// Returns whether the node that will lead in its absence has been told. The only voter has nobody to tell.
-pub(crate) async fn announce_restart(heartbeat: &Heartbeat) -> bool {
-    let node = &heartbeat.node;
-    node.begin_restart();
-    if node.proposer.leads() {
-        return node.meta.state().membership.voters.len() == 1;
-    }
-    let usage = Report::complete(Meter::default().measure(heartbeat).await.unwrap_or_default());
-    let _calling =
-        if planted(Bug::OvertakeHeartbeat) { None } else { Some(heartbeat.calling.lock().await) };
-    let peers = node.proposer.peers(HEARTBEAT_TIMEOUT);
-    let answer = peers.heartbeat(request(heartbeat, &usage, None)).await;
-    if let Err(error) = &answer {
-        tracing::warn!(node = %node.config.node, %error, "cannot notify the leader of the restart");
-    }
-    answer.is_ok()
 }

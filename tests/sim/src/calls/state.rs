@@ -65,7 +65,6 @@ pub(super) struct Route {
 /// A call whose caller is waiting. Dropping it breaks the caller's connection.
 pub(super) struct Call {
     pub route: Route,
-    pub is_heartbeat: bool,
     pub reply: oneshot::Sender<Response>,
 }
 

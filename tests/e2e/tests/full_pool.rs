@@ -161,6 +161,7 @@ async fn application_gets_enospc_and_continues_when_space_is_freed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn write_waits_for_free_space_or_a_forced_detach() {
     let lab = lab_with_pools(2, POOL).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);

@@ -99,6 +99,7 @@ impl InUse {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn volume_attributes_class_changes_replica_count_under_load() {
     let used = InUse::new("modified").await;
     let modify = async |repl: &str| {
@@ -132,6 +133,7 @@ async fn volume_attributes_class_changes_replica_count_under_load() {
 /// A limited volume completes no more writes than the rate and the burst allow. Without the limit
 /// it completes more.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn iops_limit_applies_until_it_is_lifted() {
     let used = InUse::new("limited").await;
     let limit = async |iops: u64| {

@@ -249,6 +249,7 @@ async fn a_device_outlives_a_daemon_whose_directory_is_a_link() {
 
 /// A hung fd store keeps its devices, and later receives the ones that it missed.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn hung_fd_store_is_not_replaced_and_receives_all_devices_later() {
     let lab = lab(1).await.unwrap();
     let client = lab.local_client(1).unwrap();

@@ -137,6 +137,7 @@ fn pgbench(
 /// With a log that is older than the data, PostgreSQL starts and the sums agree. `pg_amcheck` sees the
 /// damage only until the lost transaction ids are used again, and the sums show it only afterwards.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn group_snapshot_of_data_and_log_under_load_is_consistent() {
     let lab = lab(3).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);

@@ -88,6 +88,7 @@ async fn soak_volumes(names: &[&str], seed: u64) {
 
 /// `make soak WORKLOAD=volumes` has all faults, and any number of rounds.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn volumes_snapshots_and_backups_match_their_model_under_faults() {
     soak_volumes(&["power cut on all", "clock of all", "one node cut off"], 1).await;
 }

@@ -187,6 +187,7 @@ async fn thin_and_encrypted_volumes_return_in_another_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn restore_selects_by_time_and_keeps_groups_together() {
     let site = Site::new(8).await;
     site.sh("holdfast volume create wal --size 8Mi");

@@ -146,10 +146,10 @@ impl Rounds {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn every_listed_backup_restores_and_nothing_is_left_behind() {
-    let default = if kit::part(1).is_some() { 12 } else { 200 };
     let count: usize =
-        std::env::var("HOLDFAST_ROUNDS").map_or(default, |rounds| rounds.parse().unwrap());
+        std::env::var("HOLDFAST_ROUNDS").map_or(200, |rounds| rounds.parse().unwrap());
     let site = Site::new(SIZE_MIB).await;
     site.write(0, SIZE_MIB);
     let server = site.sh("mkdir share target; mount -t tmpfs -o size=256M share share; mount --bind share target; s3-server minio minio");

@@ -22,6 +22,7 @@ fn while_serving(site: &Site, serve: &str, script: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn one_file_is_copied_without_fetching_the_others() {
     let site = Site::new(10 << 10).await;
     // The filesystem is mounted during the backup, so the file's name is only in its journal.

@@ -70,6 +70,7 @@ fn keep_full(lab: &Lab, node: u64) -> Sender<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn allocated_pools_and_raft_keep_working_on_full_filesystems() {
     let lab = lab_with_pools(3, POOL).await.unwrap();
     let has_btrfs = fs::read_to_string("/proc/filesystems").unwrap().contains("btrfs")

@@ -14,6 +14,7 @@ fn write_synced(path: &Path, blocks: &[Vec<u8>]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn damaged_file_is_named_and_restoring_it_under_a_new_inode_ends_the_report() {
     let lab = e2e::lab_with_pools(3, 2 << 30).await.unwrap();
     let kubelet = Kubelet::new(&lab.layout, lab.controller_node);

@@ -140,6 +140,7 @@ async fn cluster_shrinks_to_one_node_by_removing_its_leaders() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn dead_node_is_removed_unless_it_has_the_last_replica() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2, 3]).await;

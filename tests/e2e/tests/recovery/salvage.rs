@@ -34,6 +34,7 @@ async fn unlock(lab: &Lab, node: u64, name: &str) -> File {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn salvaged_volume_continues_and_its_newer_replica_returns_as_an_orphan() {
     let lab = lab(3).await.unwrap();
     let db = create(&lab, "db", &[1, 2]).await;

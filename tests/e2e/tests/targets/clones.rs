@@ -124,6 +124,7 @@ async fn used_without(lab: &Lab, gone: &[u64], names: &[&str], empty: u64) -> u6
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
     let lab = lab_with_replacement(4, 5).await.unwrap();
     let key = key(&lab);
@@ -156,6 +157,7 @@ async fn clones_stay_shared_through_a_drain_and_the_death_of_a_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn revert_can_be_undone_and_reaches_a_replica_that_missed_it() {
     let lab = lab(3).await.unwrap();
     run(&lab, &format!("volume create db --size 16Mi --prefer 1,2 {}", key(&lab)));

@@ -85,6 +85,7 @@ fn start_of(device: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "only in `make prove`"]
 async fn snapshots_of_a_deleted_volume_outlive_all_their_original_replicas() {
     let lab = lab_with_replacement(4, 5).await.unwrap();
     let client = lab.client(1).unwrap();

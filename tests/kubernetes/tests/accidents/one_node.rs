@@ -50,6 +50,7 @@ fn approve_replacement(cluster: &Fixture, name: &str) {
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn reinstalled_node_brings_its_only_replica_back() {
     let Some(cluster) = lab("reinstalled_node_brings_its_only_replica_back") else { return };
     with_database(&cluster, || {

@@ -33,6 +33,7 @@ fn consul_survives_node_failure_right_after_startup() {
 
 /// When its node is shut down, a Deployment's pod restarts elsewhere with its data.
 #[test]
+#[ignore = "only in `make prove`"]
 fn deployment_survives_node_shutdown() {
     let test = "deployment_survives_node_shutdown";
     let Some(cluster) = Fixture::with_fault(test, "shutdown") else { return };

@@ -50,6 +50,7 @@ spec: {{storageClassName: {LOCAL}, accessModes: [ReadWriteOnce], resources: {{re
 }
 
 #[test]
+#[ignore = "only in `make prove`"]
 fn postgres_moves_in_although_the_command_is_killed_after_every_change() {
     let name = "postgres_moves_in_although_the_command_is_killed_after_every_change";
     let Some(cluster) = Fixture::with_fault(name, "in") else { return };

@@ -285,7 +285,6 @@ pub(crate) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) 
         oldest_version: node.build.versions.oldest.0,
         newest_version: node.build.versions.newest.0,
         diverged: false,
-        restarting: false,
     }
 }
 

@@ -179,35 +179,9 @@ async fn request_snapshot(
         return attach::take_snapshot(&snapshots.attacher, volume, snapshot, coordinator).await;
     }
     let peer = node.peer(at, SNAPSHOT_TIMEOUT)?;
-    let volume_id = volume.to_string();
-    let snapshot_id = snapshot.to_string();
-    let request = peer.take_snapshot(&volume_id, &snapshot_id, coordinator.map(|id| id.0));
-    // A node that has lost power never answers, and the other members of a group would wait for it.
-    tokio::select! {
-        biased;
-        taken = request => taken.map_err(|error| Status::new(error.code(), error.to_string())),
-        () = until_hopeless(snapshots, volume, at, &state) => Err(Status::unavailable(format!(
-            "node {at} went down or lost volume {volume} before it had taken the snapshot; try again"
-        ))),
-    }
-}
-
-/// Completes when node `at` can no longer take a snapshot of `volume`: it is down, or another node has
-/// attached the volume since the state `before`.
-async fn until_hopeless(snapshots: &Snapshots, volume: VolumeId, at: NodeId, before: &State) {
-    let meta = &snapshots.node.meta;
-    let epoch = before.volumes.get(&volume).map(|record| record.epoch);
-    let mut applied = meta.watch();
-    loop {
-        let state = meta.state();
-        let has_moved = state.volumes.get(&volume).is_some_and(|record| {
-            Some(record.epoch) != epoch
-                && record.attachment.attached_node().is_some_and(|node| node != at)
-        });
-        if state.is_down(at) || has_moved || applied.changed().await.is_err() {
-            return;
-        }
-    }
+    peer.take_snapshot(&volume.to_string(), &snapshot.to_string(), coordinator.map(|id| id.0))
+        .await
+        .map_err(|error| Status::new(error.code(), error.to_string()))
 }
 
 /// The error for a snapshot of a volume whose user is on a node that is down. A snapshot does not

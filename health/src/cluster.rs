@@ -371,6 +371,7 @@ fn of_node(seen: &Observation, node: &Node) -> Option<(Condition, String)> {
             Condition::MetadataDiverged,
             format!("the metadata of node {name} differ from the leader's"),
         ),
+        _ if node.restarting => (Condition::NodeNotReady, format!("node {name} is restarting")),
         (_, None) => (Condition::NodeUnresponsive, format!("node {name} was not queried")),
         (_, Some(Err(error))) => {
             (Condition::NodeUnresponsive, format!("node {name} does not respond: {error}"))

@@ -322,7 +322,7 @@ conditions! {
         "Load the kernel modules that the message names, and make sure that they are also loaded at \
          boot. Then restart the replicator on NODE.";
     NodeNotReady, Degraded, "a node is not ready",
-        "The node's replicator is starting, or does not know of a Raft leader.",
+        "The node's replicator is starting or restarting, or does not know of a Raft leader.",
         "Wait. If this persists, read the replicator's log on NODE.";
     MtuMismatch, Degraded, "a link drops large frames",
         "Small packets pass between two nodes, but full-sized packets do not. This means that an \

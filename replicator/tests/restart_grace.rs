@@ -31,6 +31,7 @@ async fn stopped_node_is_still_up_when_one_that_was_killed_later_is_down() {
     })
     .await;
     assert_eq!(nodes[stopped - 1].state(), NodeState::Up);
+    assert!(nodes[stopped - 1].restarting && !nodes[killed - 1].restarting);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -47,6 +48,8 @@ async fn leader_announces_its_restart_to_a_successor_that_is_elected_late() {
         cluster.node(leader).log().contains("waiting for another node to lead").then_some(())
     })
     .await;
+    let report = cluster.client(leader).get_node().await;
+    assert!(report.is_ok(), "it must respond until its successor knows why it stops: {report:?}");
     for follower in &followers {
         cluster.node(*follower).signal(Signal::SIGCONT).unwrap();
     }

@@ -334,6 +334,21 @@ fn why_gives_the_step_of_the_first_finding() {
 }
 
 #[test]
+fn restart_of_a_node_only_asks_to_wait() {
+    let mut world = World::new();
+    silence(&mut world.seen, 2);
+    world.seen.cluster.nodes[1].restarting = true;
+    let replica = &mut world.seen.cluster.volumes[0].replicas[1];
+    replica.in_sync = false;
+    replica.set_status(ReplicaStatus::Rebuilding);
+
+    let findings = world.diagnose().findings;
+    assert_eq!(findings[0].text, "node n2 is restarting");
+    assert!(findings[0].next.starts_with("Wait"));
+    assert!(findings[1..].iter().all(|effect| effect.next.is_empty()), "{findings:?}");
+}
+
+#[test]
 fn unrelated_problems_stay_apart() {
     let mut world = World::new();
     disk_has_stalled(&mut world);

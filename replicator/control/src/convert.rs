@@ -285,6 +285,7 @@ pub(crate) fn node(state: &State, node: &metadata::Node, pools: Vec<api::Pool>) 
         oldest_version: node.build.versions.oldest.0,
         newest_version: node.build.versions.newest.0,
         diverged: false,
+        restarting: false,
     }
 }
 

@@ -277,14 +277,15 @@ async fn panicked(tasks: &mut JoinSet<()>) -> String {
 
 async fn shut_down(handles: &Handles, drain_servers: impl Future<Output = ()>) {
     handles.attacher.quiesce_filesystems().await;
+    leader::transfer_leadership(&handles.node).await;
+    // Before the servers stop, so that the leader can tell clients why this node does not respond.
+    obtain_grace_period(handles).await;
     tokio::join!(
         drain_servers,
-        leader::transfer_leadership(&handles.node),
         attach::detach_unpreserved(&handles.attacher),
         pools::shutdown::prepare(&handles.pools),
     );
     // Last, because from here on I/O waits for the next daemon.
-    obtain_grace_period(handles).await;
     attach::suspend_all(&handles.attacher).await;
     pools::shutdown::finish(&handles.pools).await;
 }

@@ -268,6 +268,12 @@ impl HeartbeatTable {
         self.monitor.grant_grace_period(node, until);
     }
 
+    /// See [`Monitor::is_restarting`].
+    #[must_use]
+    pub fn is_restarting(&self, node: NodeId, now: Instant) -> bool {
+        self.monitor.is_restarting(node, now)
+    }
+
     /// Records that a learner could not be promoted because it is behind on the Raft log. Other
     /// learners are preferred for a while.
     pub fn lags(&mut self, node: NodeId, now: Instant) {

@@ -122,6 +122,12 @@ impl Monitor {
         self.grace_until.insert(node, until);
     }
 
+    /// Whether `node` has announced a restart, and has neither returned nor become [silent](Self::is_silent).
+    #[must_use]
+    pub fn is_restarting(&self, node: NodeId, now: Instant) -> bool {
+        self.grace_until.contains_key(&node) && !self.is_silent(node, now)
+    }
+
     /// Whether `node` has sent a heartbeat `within` this time, and has not announced a restart.
     pub(crate) fn is_running(&self, node: NodeId, now: Instant, within: Duration) -> bool {
         self.heard.get(&node).is_some_and(|at| now.since(*at) < within)
@@ -268,8 +274,11 @@ mod tests {
         let lost = |monitor: &Monitor, now| monitor.is_silent(node, at(now));
         assert!(!lost(&monitor, 15_000) && !lost(&monitor, 18_900));
         assert!(lost(&monitor, 19_000), "it did not come back");
+        assert!(monitor.is_restarting(node, at(18_900)));
+        assert!(!monitor.is_restarting(node, at(19_000)));
         // The node came back and then went silent again: the grace period no longer applies.
         monitor.heard(node, at(5_000));
+        assert!(!monitor.is_restarting(node, at(5_000)));
         assert!(lost(&monitor, 8_000));
     }
 

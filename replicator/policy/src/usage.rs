@@ -62,7 +62,7 @@ pub struct Report {
 impl Report {
     /// A report outside the series of a [`Reporter`]. No other report follows it.
     #[must_use]
-    pub fn complete(pools: NodePools) -> Self {
+    pub(crate) fn complete(pools: NodePools) -> Self {
         Self { version: u64::MAX, ..Reporter::default().report(Some(pools)) }
     }
 

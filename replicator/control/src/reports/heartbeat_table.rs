@@ -157,6 +157,11 @@ impl Heartbeats {
         self.inner().grant_grace_period(node, until);
     }
 
+    /// See [`Monitor::is_restarting`].
+    pub(crate) fn is_restarting(&self, node: NodeId) -> bool {
+        self.inner().is_restarting(node, crate::clock::boottime())
+    }
+
     /// Records that `node` cannot be a voter yet, because its Raft log is behind.
     pub(crate) fn lags(&self, node: NodeId) {
         self.inner().lags(node, crate::clock::boottime());

@@ -70,6 +70,7 @@ impl ControlService {
     /// Converts a node, adding the load of its pools and what only the leader knows.
     fn member(&self, state: &State, record: &metadata::Node) -> api::Node {
         let diverged = self.0.heartbeats.has_diverged(record.node);
+        let restarting = self.0.heartbeats.is_restarting(record.node);
         let mut pools = Vec::new();
         for pool in &record.pools {
             let at = record.location(pool);
@@ -83,7 +84,7 @@ impl ControlService {
                 ..convert::pool(Some(record), pool)
             });
         }
-        api::Node { diverged, ..convert::node(state, record, pools) }
+        api::Node { diverged, restarting, ..convert::node(state, record, pools) }
     }
 
     /// Stands for an initial voter that has never run. It has no record, but counts for the quorum and

@@ -106,7 +106,8 @@ impl World {
         reply: oneshot::Sender<Response>,
     ) {
         let Some(node) = self.nodes.get(to) else { return };
-        let route = Route { from, to, run: node.run };
+        let run = node.process.is_some().then_some(node.run);
+        let route = Route { from, to, run };
         let call = self.calls.next_number();
         self.calls.waiting.insert(call, Call { route, reply });
         if self.must_fail_to_connect(route) {
@@ -171,7 +172,7 @@ impl World {
 
     fn serve_call(&mut self, call: u64, route: Route, mut request: Request) {
         let node = &self.nodes[route.to];
-        let process = node.process.as_ref().filter(|_| node.run == route.run);
+        let process = node.process.as_ref().filter(|_| route.run == Some(node.run));
         let server =
             process.and_then(|process| Some((process.routes()?, process.executor.clone())));
         let Some((mut routes, executor)) = server else {
@@ -211,7 +212,7 @@ impl World {
             return;
         }
         let server = &self.nodes[route.to];
-        let answers = server.run == route.run
+        let answers = route.run == Some(server.run)
             && server.is_running(self.now)
             && self.cut_since(route).is_none();
         let silence = if answers { 0 } else { silence + KEEPALIVE_INTERVAL };

@@ -58,8 +58,8 @@ pub(super) enum Sent {
 pub(super) struct Route {
     pub from: Origin,
     pub to: usize,
-    /// The run of the called daemon. A connection does not outlive it.
-    pub run: u64,
+    /// The run of the called daemon, if it was running when the call began. No later run knows the connection.
+    pub run: Option<u64>,
 }
 
 /// A call whose caller is waiting. Dropping it breaks the caller's connection.

@@ -24,11 +24,14 @@ fn block(tag: u8) -> Vec<u8> {
     [b"damage test ....".as_slice(), &[tag; 16]].concat().repeat(BLOCK / 32)
 }
 
-/// Changes three bytes of the block with this content in a node's pool.
 fn corrupt(cluster: &mut Cluster, node: usize, tag: u8) {
+    corrupt_content(cluster, node, &block(tag));
+}
+
+/// Changes three bytes of each block with the `wanted` content in a node's pool.
+fn corrupt_content(cluster: &mut Cluster, node: usize, wanted: &[u8]) {
     let path = cluster.node(node).pool.clone();
     let file = std::fs::File::options().read(true).write(true).open(path).unwrap();
-    let wanted = block(tag);
     let mut chunk = vec![0; 1 << 20];
     let mut found = 0;
     for start in (0..file.metadata().unwrap().len()).step_by(chunk.len()) {
@@ -39,7 +42,7 @@ fn corrupt(cluster: &mut Cluster, node: usize, tag: u8) {
         }
     }
     file.sync_data().unwrap();
-    assert!(found > 0, "node {node} has no block {tag}");
+    assert!(found > 0, "node {node} has no such block");
 }
 
 async fn attach(client: &Client, id: &str) -> nbd::Client {

@@ -2,6 +2,8 @@
 
 use super::*;
 use client::api::{ModifyVolumeRequest, MoveReplicaRequest};
+use metadata::ClusterVersion;
+use types::ErrorCode;
 
 /// Waits until the volume has `count` replicas, all in sync. Returns their nodes.
 async fn settled(client: &Client, id: &str, count: usize) -> Vec<u64> {
@@ -76,6 +78,48 @@ async fn loss_of_a_clone_is_not_accepted_while_a_replica_of_its_source_is_away()
     cluster.node(2).start().unwrap();
     settled(&one, &id, 2).await;
     assert_eq!(attach(&one, &clone).await.read(4096, BLOCK).await.unwrap(), block(2));
+}
+
+/// A block like `pg_control`, whose checksum cannot show a resync that a returning replica's copy is current.
+fn block_with_own_crc() -> Vec<u8> {
+    let mut content = block(2);
+    let crc = types::crc32c(&content[..288]);
+    content[288..292].copy_from_slice(&crc.to_le_bytes());
+    content
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn replica_that_lacks_a_damaged_snapshot_is_given_up_only_after_finalizing() {
+    // The absent fifth voter keeps the cluster at the version of 0.4.0.
+    let mut cluster = Cluster::create(5);
+    for node in 1..=4 {
+        cluster.node(node).start().unwrap();
+    }
+    for node in 1..=4 {
+        cluster.ready(node).await;
+    }
+    let one = cluster.client(1);
+    let id = create(&one, &[1, 2]).await;
+    let disk = attach(&one, &id).await;
+    disk.put(4096, block_with_own_crc()).await.unwrap();
+    disk.flush().await.unwrap();
+    cluster.node(2).kill().unwrap();
+    write(&disk, 0, 1).await;
+    corrupt_content(&mut cluster, 1, &block_with_own_crc());
+    one.create_snapshot("damaged", &id).await.unwrap();
+    cluster.node(2).start().unwrap();
+    cluster.ready(2).await;
+
+    let refusal = one.accept_loss(&id, true).await.unwrap_err();
+    assert_eq!(refusal.error_code(), Some(ErrorCode::VersionMismatch), "{refusal}");
+    assert!(disk.read(4096, BLOCK).await.is_err());
+
+    cluster.node(5).start().unwrap();
+    let finalize = async || one.finalize_upgrade(ClusterVersion::LAST_COPY.0, false).await.ok();
+    until("the upgrade is finalized", finalize).await;
+    one.accept_loss(&id, true).await.unwrap();
+    settled(&one, &id, 2).await;
+    assert_eq!(disk.read(0, 2 * BLOCK).await.unwrap(), [block(1), vec![0; BLOCK]].concat());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

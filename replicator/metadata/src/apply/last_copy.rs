@@ -67,6 +67,19 @@ impl State {
         absent
     }
 
+    /// The former members of `volume` that lack one of `snapshots`. If those have lost blocks, a resync may
+    /// withhold them forever.
+    pub fn former_members_lacking<'s>(
+        &'s self,
+        volume: &'s Volume,
+        snapshots: &'s BTreeSet<SnapshotId>,
+    ) -> impl Iterator<Item = &'s Replica> {
+        volume.former_members().filter(|member| {
+            let mut records = snapshots.iter().filter_map(|snapshot| self.snapshots.get(snapshot));
+            records.any(|record| !record.replicas.contains(&member.replica))
+        })
+    }
+
     /// Refuses the deletion of a replica that may have the last copy of a block.
     pub(super) fn check_deletion(&self, volume: &Volume, replica: &Replica) -> Result<(), Refused> {
         if self.protects(volume, replica) {
@@ -97,7 +110,6 @@ impl Change {
     }
 
     /// Deletes the former members that lack one of `snapshots`, whose losses an administrator has accepted.
-    /// Those blocks stay lost, so a resync might withhold them forever.
     pub(super) fn give_up_copies(
         &mut self,
         state: &mut State,
@@ -107,13 +119,8 @@ impl Change {
         if state.version < ClusterVersion::LAST_COPY {
             return OK;
         }
-        let mut given_up = Vec::new();
-        for Replica { replica, .. } in find(state, volume)?.former_members() {
-            let mut records = snapshots.iter().filter_map(|snapshot| state.snapshots.get(snapshot));
-            if records.any(|record| !record.replicas.contains(replica)) {
-                given_up.push(*replica);
-            }
-        }
+        let lacking = state.former_members_lacking(find(state, volume)?, snapshots);
+        let given_up = Vec::from_iter(lacking.map(|member| member.replica));
         for replica in given_up {
             self.begin_deletion(state, volume, replica)?;
         }

@@ -1,10 +1,12 @@
 //! What the operator does about lost blocks, and the move that trusts a relative with a bad one (R37).
 
+use super::snapshots::usable_snapshots;
 use crate::faults::Damage;
 use crate::node::index;
 use crate::plan::Theme;
 use crate::world::World;
 use metadata::{ClusterVersion, Lifecycle, NewReplica, State, Volume};
+use std::collections::BTreeSet;
 use types::BLOCK;
 
 impl World {
@@ -13,6 +15,9 @@ impl World {
             if self.healing && self.waits_for_administrator(record) {
                 self.checks.last_copy.give_up(record.volume);
                 self.accept_loss(record, true);
+                if state.version < ClusterVersion::LAST_COPY {
+                    self.delete_damaged_snapshots(state, record);
+                }
             } else if !self.healing
                 && state.lost_blocks(record).next().is_some()
                 && self.rng.one_in(30)
@@ -32,6 +37,20 @@ impl World {
         let engine = node.and_then(|node| self.engine(index(node), record.volume));
         let members = engine.map(|engine| engine.status().members).unwrap_or_default();
         members.iter().any(|member| member.last_error.contains("accept-loss --force"))
+    }
+
+    /// Follows the advice that `accept-loss --force` gives while an upgrade is not finalized.
+    fn delete_damaged_snapshots(&mut self, state: &State, record: &Volume) {
+        let damaged =
+            BTreeSet::from_iter(record.losses.blocks.iter().filter_map(|run| run.snapshot));
+        if state.former_members_lacking(record, &damaged).next().is_none() {
+            return;
+        }
+        for snapshot in usable_snapshots(state, record) {
+            if damaged.contains(&snapshot.snapshot) {
+                self.delete_snapshot(snapshot);
+            }
+        }
     }
 
     fn accept_loss(&mut self, record: &Volume, force: bool) {

@@ -16,7 +16,7 @@ fn is_usable(snapshot: &&Snapshot) -> bool {
     snapshot.state == SnapshotState::Ready && snapshot.is_visible()
 }
 
-fn usable_snapshots<'s>(state: &'s State, record: &Volume) -> Vec<&'s Snapshot> {
+pub(super) fn usable_snapshots<'s>(state: &'s State, record: &Volume) -> Vec<&'s Snapshot> {
     state.snapshots_of(record.volume).filter(is_usable).collect()
 }
 
@@ -76,7 +76,7 @@ impl World {
     }
 
     /// Deletes `snapshot`, with its group if it has one.
-    fn delete_snapshot(&mut self, snapshot: &Snapshot) {
+    pub(super) fn delete_snapshot(&mut self, snapshot: &Snapshot) {
         let id = snapshot.snapshot;
         let group = snapshot.group.as_ref().map(|group| group.id);
         self.request(format!("delete snapshot {id}"), async move |api| match group {

@@ -5,7 +5,7 @@ use crate::convert::node_name;
 use crate::node::Node;
 use crate::status::written;
 use engine::LostAction;
-use metadata::Command;
+use metadata::{ClusterVersion, Command, State};
 use std::collections::BTreeSet;
 use tonic::Status;
 use types::plant::{Bug, planted};
@@ -41,14 +41,40 @@ pub(super) async fn check_all_present(
     Ok(())
 }
 
+/// Refuses if accepting the losses of `snapshots` would leave a replica unable to join the ISR. Only from
+/// cluster version 4 on does the acceptance have such a replica rebuilt.
+fn check_version(
+    state: &State,
+    volume: VolumeId,
+    snapshots: &BTreeSet<SnapshotId>,
+) -> Result<(), Status> {
+    if state.version >= ClusterVersion::LAST_COPY {
+        return Ok(());
+    }
+    let Some(record) = state.volumes.get(&volume) else { return Ok(()) };
+    // An unavailable replica is replaced in any case, and its node may be what prevents finalizing.
+    let mut lacking = state.former_members_lacking(record, snapshots);
+    let Some(replica) = lacking.find(|replica| !state.is_unavailable(replica)) else {
+        return Ok(());
+    };
+    Err(Status::failed_precondition(ErrorCode::VersionMismatch.tag(format!(
+        "nothing was changed: the replica on {} lacks a snapshot that has lost blocks, and cannot be \
+         given up until the upgrade is finalized. Run `holdfast cluster finalize` and repeat the \
+         command, or delete the snapshots that `holdfast volume scrub {}` names",
+        node_name(state, replica.node),
+        record.name,
+    ))))
+}
+
 /// Overwrites the `lost` blocks of the volume with zeros, and stops reporting those of its snapshots.
 pub(super) async fn accept(
     attacher: &Attacher,
     volume: VolumeId,
     lost: &[LostBlocks],
 ) -> Result<(), Status> {
-    // This comes first, because it is refused before cluster version 3.
     let snapshots: BTreeSet<SnapshotId> = lost.iter().filter_map(|run| run.snapshot).collect();
+    attacher.node.proposer.catch_up(COMMAND_TIMEOUT).await?;
+    check_version(&attacher.node.meta.state(), volume, &snapshots)?;
     attacher
         .node
         .proposer

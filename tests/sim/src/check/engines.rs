@@ -6,6 +6,7 @@ mod state;
 pub(crate) use state::Watched;
 
 use super::epochs;
+use super::intents::SentWrite;
 use crate::counters::Counter;
 use crate::node::index;
 use crate::plan::Trigger;
@@ -148,9 +149,10 @@ impl World {
                     self.weaken_block(n, link.replica, offset);
                 }
             }
-            Request::Write { offset, era, .. } if !background => {
-                let region = (offset / REGION) as u32;
-                self.checks.last_writes.insert((volume, region), EraStamp { epoch, era });
+            Request::Write { offset, era, ref data, .. } if !background => {
+                let first_block = data.as_slice()[..BLOCK as usize].to_vec();
+                let sent = SentWrite { stamp: EraStamp { epoch, era }, offset, first_block };
+                self.checks.last_writes.insert((volume, (offset / REGION) as u32), sent);
             }
             Request::CloseEra { era } => {
                 self.check_era(n, volume, epoch, era);

@@ -16,6 +16,14 @@ use crate::world::World;
 use metadata::{ReplicaState, Volume};
 use types::{BLOCK, Epoch, EraStamp, NodeId, REGION, ReplicaId, VolumeId};
 
+/// The last write of a client that an engine has sent to a region.
+#[derive(Debug)]
+pub(crate) struct SentWrite {
+    pub stamp: EraStamp,
+    pub offset: u64,
+    pub first_block: Vec<u8>,
+}
+
 impl World {
     /// Called when node `n` has opened its pool.
     pub(crate) fn check_returned(&mut self, n: usize) {
@@ -68,19 +76,25 @@ impl World {
         };
         let Some(info) = node.replicas().find(|info| info.replica == target) else { return };
         let missing = (0..info.size.div_ceil(REGION) as u32).find(|region| {
-            // Records are also set ahead of writes, and a write may have reached no member.
-            let sent = self.checks.last_writes.get(&(volume, *region)).copied().unwrap_or_default();
-            let recorded = members.iter().map(|member| self.intent(*member, *region)).min();
-            sent.epoch < epoch
-                && sent > info.last_closed
-                && recorded >= Some(sent)
-                && self.intent((target, node.id), *region) < sent
+            let Some(sent) = self.checks.last_writes.get(&(volume, *region)) else { return false };
+            sent.stamp.epoch < epoch
+                && sent.stamp > info.last_closed
+                && self.intent((target, node.id), *region) < sent.stamp
+                && !members.is_empty()
+                && members.iter().all(|member| self.has_received(*member, sent))
         });
         if let Some(region) = missing {
             self.violation(format!(
                 "intents: {target} is resynced, but has no record of the last write to region {region}"
             ));
         }
+    }
+
+    /// A write may have reached no member. The record alone does not tell, because hot zones get theirs in advance.
+    fn has_received(&self, (replica, node): (ReplicaId, NodeId), write: &SentWrite) -> bool {
+        let stored = self.peek(replica, node, write.offset).flatten();
+        stored.is_some_and(|block| block.as_slice() == write.first_block)
+            && self.intent((replica, node), (write.offset / REGION) as u32) >= write.stamp
     }
 
     /// The stamp of a region's write-intent record, or the lowest one if that is unknown.

@@ -25,7 +25,7 @@ use crate::clock::Time;
 use crate::drive::DiskId;
 use crate::encryption::Encryption;
 use std::collections::BTreeMap;
-use types::{Epoch, EraStamp, NodeId, ReplicaId, VolumeId};
+use types::{Epoch, NodeId, ReplicaId, VolumeId};
 
 /// The state of all checkers, and the violations that they found.
 #[derive(Debug, Default)]
@@ -45,8 +45,8 @@ pub struct Checks {
     /// Replicas whose pool was rolled back to an older image, with their node and the epoch that
     /// they had sealed.
     pub(crate) rolled_back: BTreeMap<ReplicaId, (NodeId, Epoch)>,
-    /// For each volume and region, the stamp of the last write of a client that an engine has sent.
-    pub(crate) last_writes: BTreeMap<(VolumeId, u32), EraStamp>,
+    /// By volume and region.
+    pub(crate) last_writes: BTreeMap<(VolumeId, u32), intents::SentWrite>,
     /// Ids of the volumes, by index.
     pub volumes: Vec<VolumeId>,
     /// For each volume, the index in the stamps of its blocks. A clone shares it with its source, and
